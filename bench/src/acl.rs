@@ -1,7 +1,7 @@
-//! Measures what access control and the audit log cost.
+//! Measures the overhead of ACLs and of the audit log.
 //!
-//! Owns: the policies and the token of the measured requests. Never: has load of its own: the rows of other groups run
-//! again, so that both can be compared.
+//! This module creates the policies and the token for the measured requests. It then reruns the benchmarks of other
+//! groups, so that the results can be compared.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -14,17 +14,18 @@ use crate::http;
 use crate::rows::{self, RowSink};
 use crate::stopwatch::BenchStopwatch;
 
-/// Until the measured token exists, requests without a token must be allowed. Its rules deny everything else.
+/// Server ACL settings. The default policy is `allow`, because setup sends requests without a token until the measured
+/// token exists. The rules of that token deny everything that the benchmarks do not need.
 pub(crate) const SETTINGS: &str = r#"acl { enabled = true default_policy = "allow" tokens {
     master = "be9c4000-0000-4000-8000-000000000001" agent = "be9c4000-0000-4000-8000-000000000001" } }"#;
 pub(crate) const MANAGEMENT: &str = "be9c4000-0000-4000-8000-000000000001";
 pub(crate) const MEASURED: &str = "be9c4000-0000-4000-8000-000000000002";
 const POLICIES: usize = 1_000;
 const RULES: usize = 20;
-/// Time from the first leader to the first policy.
+/// Maximum time to wait for the ACL system to become ready after the first leader election.
 const READY_LIMIT: Duration = Duration::from_secs(30);
 
-/// The rows of `get` and `health`, with 1,000 policies and a token that has 20 rules.
+/// Runs the `get` and `health` benchmarks with 1,000 policies and a token that has 20 rules.
 pub(crate) async fn reads(
     cluster: &BenchCluster,
     time: Duration,
@@ -46,7 +47,7 @@ pub(crate) async fn reads(
     rows::health(cluster, time, &mut found).await
 }
 
-/// The rows of `kv`, with an audit log.
+/// Runs the `kv` benchmarks with the audit log enabled.
 pub(crate) async fn audited_writes(
     cluster: &BenchCluster,
     time: Duration,
@@ -56,7 +57,7 @@ pub(crate) async fn audited_writes(
     rows::kv(cluster, time, &mut found).await
 }
 
-/// What the rows need, and nothing else.
+/// Returns ACL rules that grant only the permissions that the benchmarks need.
 fn rules() -> String {
     let mut rules = vec![
         r#"key_prefix "bench/" { policy = "write" }"#.to_owned(),
@@ -83,7 +84,8 @@ pub(crate) async fn create_measured_token(server: SocketAddr, rules: &str) -> Re
     put(server, "/v1/acl/token", &token).await
 }
 
-/// Sends a request with the management token. Access control begins some time after the first election.
+/// Sends a PUT request with the management token. Retries on an error status, because the ACL system becomes ready some
+/// time after the first election.
 pub(crate) async fn put(agent: SocketAddr, path: &str, body: &serde_json::Value) -> Result<()> {
     let target = format!("{path}?token={MANAGEMENT}");
     let waited = BenchStopwatch::start();

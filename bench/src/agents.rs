@@ -1,8 +1,7 @@
-//! Measures client agents: their cost when idle, reads from cached views, forwarded requests, and the time until a
-//! change has reached the views of fifty agents.
+//! Benchmarks client agents: idle cost, reads from cached views, forwarded requests, and the time until a change
+//! reaches the views of fifty agents.
 //!
-//! Owns: the agents, which join a running cluster and are killed when dropped.
-//! Never: starts a server.
+//! The agents join a cluster that is already running, and are killed when dropped.
 
 pub(crate) mod production;
 
@@ -30,16 +29,16 @@ use crate::stopwatch::BenchStopwatch;
 use crate::turns;
 
 const READY_LIMIT: Duration = Duration::from_secs(60);
-/// Pause before the idle row, and duration of its measurement.
+/// Delay before the idle cost is measured.
 const SETTLE: Duration = Duration::from_secs(10);
 const IDLE_WATCH: Duration = Duration::from_secs(20);
 /// DNS record types.
 const A: u16 = 1;
 const SRV: u16 = 33;
-/// Number of agents, and of changes, in the row that measures changes.
+/// Number of agents in the change propagation benchmark.
 const MANY: u8 = 50;
 const CHANGES: u32 = 40;
-/// Pause before the changes, so that the agents' start does not count as the cost of a change.
+/// Delay before the first change, so that agent startup is not counted as the cost of a change.
 const STARTING: Duration = Duration::from_secs(24);
 const CHANGE_PAUSE: Duration = Duration::from_millis(150);
 const CHANGE_LIMIT: Duration = Duration::from_secs(20);
@@ -75,7 +74,7 @@ impl ClientAgents {
     }
 
     fn start(&mut self, cluster: &BenchCluster, number: u8, config: &Path) -> Result<()> {
-        // Two builds may run at once.
+        // Use a separate subnet for each build, because two builds may run concurrently.
         let net = if cluster.name() == EARLIER { 41 } else { 40 };
         let address = IpAddr::V4(Ipv4Addr::new(127, 0, net, number));
         let name = format!("agent{number}");
@@ -126,7 +125,7 @@ impl ClientAgents {
     }
 }
 
-/// Measures a single agent. `wanted`: see [`rows::is_wanted`].
+/// Benchmarks a single client agent. `wanted` selects the rows to run, as described in [`rows::is_wanted`].
 pub(crate) async fn one(
     cluster: &BenchCluster,
     time: Duration,
@@ -174,7 +173,7 @@ async fn idle(agents: &ClientAgents, found: RowSink<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Reads with `?cached`, answered from the view: plain, and as a blocking query that returns immediately.
+/// Benchmarks `?cached` health reads, both as plain queries and as blocking queries that return immediately.
 async fn health(agents: &ClientAgents, time: Duration, found: RowSink<'_>) -> Result<()> {
     let load = LoadSettings {
         target: agents.http(0),
@@ -222,7 +221,8 @@ async fn names(agents: &ClientAgents, time: Duration, found: RowSink<'_>) -> Res
     Ok(())
 }
 
-/// Reads and writes of keys, which servers answer. Counts the CPU time of the agent and the servers.
+/// Benchmarks KV reads and writes that the agent forwards to the servers. The CPU time includes both the agent and the
+/// servers.
 async fn keys(
     cluster: &BenchCluster,
     agents: &ClientAgents,
@@ -257,7 +257,8 @@ async fn keys(
     Ok(())
 }
 
-/// Time from a change at the leader until each of fifty agents has sent it to a waiting client, from its view.
+/// Measures the time from a change at the leader until each of fifty agents has answered a blocking query from its
+/// cached view.
 pub(crate) async fn changes(cluster: &BenchCluster, data: &Path, found: RowSink<'_>) -> Result<()> {
     let agents = ClientAgents::ready(cluster, MANY, data).await?;
     let leader = rows::leader(cluster).await?;
@@ -269,7 +270,7 @@ pub(crate) async fn changes(cluster: &BenchCluster, data: &Path, found: RowSink<
         let target = agents.http(number);
         let board = Rc::clone(&board);
         local.spawn_local(async move {
-            if let Err(error) = wait_at(target, &board).await {
+            if let Err(error) = watch_service(target, &board).await {
                 board.fail(error);
             }
         });
@@ -303,8 +304,8 @@ pub(crate) async fn changes(cluster: &BenchCluster, data: &Path, found: RowSink<
     Ok(())
 }
 
-/// Watches a service at one agent, through the agent's view.
-async fn wait_at(target: SocketAddr, board: &ChangeBoard) -> Result<()> {
+/// Watches a service with cached blocking queries to one agent, and records each response on `board`.
+async fn watch_service(target: SocketAddr, board: &ChangeBoard) -> Result<()> {
     let mut connection = BenchConnection::open(target).await?;
     let mut request = Vec::new();
     let mut index = 0;
@@ -321,7 +322,8 @@ async fn wait_at(target: SocketAddr, board: &ChangeBoard) -> Result<()> {
     }
 }
 
-/// Whether the row of changes applies. It does not for Consul: how its agents follow services differs by version.
+/// Returns whether the change propagation benchmark applies to this system. Consul is excluded, because the way its
+/// agents watch services differs between versions.
 pub(crate) fn has_views(kind: SystemKind) -> bool {
     kind == SystemKind::Weft
 }

@@ -1,7 +1,8 @@
-//! Measures registrations, and catalogs with many instances.
+//! Benchmarks service registration and large catalogs.
 //!
-//! Owns: registrations through the agent API and the catalog API, reads from leader and follower, and the cost of
-//! 10,000 instances. Never: uses servers that another row needs empty.
+//! Covers registration through the agent API and the catalog API, health reads from a follower, and the cost of 10,000
+//! instances. These benchmarks fill the catalog, so they must not share servers with a benchmark that needs an empty
+//! catalog.
 
 use std::cell::Cell;
 use std::net::SocketAddr;
@@ -18,15 +19,15 @@ use crate::procfs;
 use crate::rows::{self, RowSink};
 use crate::stopwatch::BenchStopwatch;
 
-/// Number of instances that the registration rows change in turn: more than there are concurrent requests.
+/// Number of instances that the registration benchmarks cycle through. It exceeds the number of concurrent requests.
 const INSTANCES: u64 = 2_000;
 const VISIBLE_LIMIT: Duration = Duration::from_secs(15);
-/// Number of instances per service in the rows with many instances.
+/// Number of instances per service in the large-catalog benchmarks.
 pub(crate) const PER_SERVICE: u64 = 50;
 const MANY_CONNECTIONS: u64 = 32;
 
-/// Registrations at the leader: through the catalog API over 64 connections, and through the agent API until the
-/// catalog shows them.
+/// Benchmarks registration at the leader, first through the catalog API over 64 connections and then through the agent
+/// API.
 pub(crate) async fn register(
     cluster: &BenchCluster,
     time: Duration,
@@ -54,7 +55,8 @@ pub(crate) async fn register(
     Ok(())
 }
 
-/// Registrations through the agent API over 8 connections, until the catalog shows them.
+/// Benchmarks registration through the agent API over 8 connections. An operation completes when the service appears in
+/// the catalog.
 pub(crate) async fn register_with_agent(
     target: SocketAddr,
     time: Duration,
@@ -83,7 +85,7 @@ pub(crate) async fn register_with_agent(
     failed.take().map_or(Ok(figures), Err)
 }
 
-/// One operation: registers a service with the agent, then polls the catalog until it shows the new port.
+/// Repeatedly registers a service with the agent and polls the catalog until the new port appears.
 async fn register_until_visible(target: SocketAddr, tally: &LoadTally) -> Result<()> {
     let mut connection = BenchConnection::open(target).await?;
     let mut request = Vec::new();
@@ -113,7 +115,7 @@ async fn register_until_visible(target: SocketAddr, tally: &LoadTally) -> Result
         loop {
             let status = connection.exchange(&request).await?;
             let body = String::from_utf8_lossy(connection.body());
-            // There is no space in compact JSON, which both systems return by default.
+            // Both weft and Consul return compact JSON by default, so the pattern needs no whitespace.
             if status == 200 && body.contains(&wanted) {
                 break;
             }
@@ -122,7 +124,7 @@ async fn register_until_visible(target: SocketAddr, tally: &LoadTally) -> Result
             }
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        tally.book(clock.elapsed(), true);
+        tally.record(clock.elapsed(), true);
     }
     Ok(())
 }
@@ -160,7 +162,7 @@ pub(crate) async fn load_many(
     Ok(())
 }
 
-/// The figures of [`load_many`].
+/// Registers the instances for [`load_many`], and returns the load time and the memory usage.
 pub(crate) async fn register_many(cluster: &BenchCluster, instances: u64) -> Result<RowFigures> {
     let target = cluster.client(rows::leader(cluster).await?);
     let before = rss(cluster)?;
@@ -223,7 +225,7 @@ fn rss(cluster: &BenchCluster) -> Result<f64> {
     all.into_iter().reduce(f64::max).context("running servers")
 }
 
-/// The registration of instance `n` on its own node, with one check. Another `salt` changes the port.
+/// Returns the registration body of instance `n`, on its own node and with one check. `salt` determines the port.
 pub(crate) fn instance(n: u64, salt: u64) -> String {
     let service = n / PER_SERVICE;
     let address = format!("10.{}.{}.{}", 1 + n / 62_500, n / 250 % 250, n % 250 + 1);
@@ -241,7 +243,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn instances_are_json_and_differ() {
+    fn instance_registrations_are_valid_json_and_distinct() {
         for (n, salt) in [(0, 0), (99_999, 70_000)] {
             let value: serde_json::Value = serde_json::from_str(&instance(n, salt)).unwrap();
             assert_eq!(value["Node"], format!("many-{n}"));

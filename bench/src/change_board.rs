@@ -1,6 +1,6 @@
-//! Measures how long many receivers need until each of them has a change.
+//! Measures how long a change takes to reach many receivers.
 //!
-//! Owns: which of them have it, and their times. Never: makes a change.
+//! The caller makes the changes. This module tracks which receivers have seen each change, and their latencies.
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
@@ -10,32 +10,33 @@ use anyhow::{Result, bail};
 use crate::figures::{RowFigures, percentile};
 use crate::stopwatch::BenchStopwatch;
 
-/// State that the receivers share.
+/// Tracks the delivery of changes. Shared by all receivers.
 #[derive(Debug, Default)]
 pub(crate) struct ChangeBoard {
-    /// Number of the latest change; the first content counts as one.
+    /// Sequence number of the latest change. The initial state counts as a change.
     change: Cell<u32>,
     changed: Cell<Option<BenchStopwatch>>,
-    /// Number of receivers that have it.
+    /// Number of receivers that have seen the latest change.
     received: Cell<usize>,
-    /// Times of all receivers and changes.
+    /// Delivery latency of every change to every receiver.
     micros: RefCell<Vec<u32>>,
-    /// Time until the last receiver had each change.
+    /// For each change, the latency of the slowest receiver.
     last_micros: RefCell<Vec<u32>>,
     failed: RefCell<Option<anyhow::Error>>,
-    /// The last error of a receiver that tries again.
+    /// Most recent error after which a receiver retried.
     retried: RefCell<String>,
 }
 
 impl ChangeBoard {
-    /// To be called right before each change.
+    /// Starts timing a new change. Call this immediately before making the change.
     pub(crate) fn begin(&self) {
         self.change.set(self.change.get() + 1);
         self.received.set(0);
         self.changed.set(Some(BenchStopwatch::start()));
     }
 
-    /// Records that a receiver has the latest change. `seen`: the last one that it has reported, 0 at first.
+    /// Records that a receiver has seen the latest change. `seen` is the sequence number of the last change that this
+    /// receiver reported, initially 0.
     pub(crate) fn receive(&self, seen: &mut u32) {
         let change = self.change.get();
         if std::mem::replace(seen, change) == change {
@@ -51,14 +52,14 @@ impl ChangeBoard {
         self.failed.borrow_mut().get_or_insert(error);
     }
 
-    /// Records an error after which the receiver tries again.
+    /// Records an error after which the receiver retries.
     pub(crate) fn retry(&self, error: &anyhow::Error) {
         self.retried.replace(format!("{error:#}"));
     }
 
-    /// Waits until `count` receivers have the latest change.
+    /// Waits until `count` receivers have seen the latest change.
     ///
-    /// Errors: a receiver failed, or it took longer than `limit`.
+    /// Returns an error if a receiver fails or `limit` elapses.
     pub(crate) async fn wait_all(&self, count: usize, limit: Duration) -> Result<()> {
         let waited = BenchStopwatch::start();
         while self.received.get() < count {
@@ -77,13 +78,13 @@ impl ChangeBoard {
         Ok(())
     }
 
-    /// Forgets the times so far.
+    /// Discards the latencies recorded so far.
     pub(crate) fn reset(&self) {
         self.micros.take();
         self.last_micros.take();
     }
 
-    /// Times until a receiver had a change, and the median of the times until the last one had it.
+    /// Returns the p50 and p99 delivery latency, and the median time for a change to reach all receivers.
     pub(crate) fn figures(&self) -> RowFigures {
         let mut all = self.micros.take();
         let mut last = self.last_micros.take();

@@ -1,4 +1,4 @@
-//! The command line, and the order of a run: in each round, every system takes its turn.
+//! Parses the command line and schedules the benchmarks. Each round measures every system once.
 
 use std::cell::RefCell;
 use std::net::{IpAddr, Ipv4Addr};
@@ -152,7 +152,7 @@ enum BenchmarkGroup {
 }
 
 impl BenchmarkGroup {
-    /// Whether the group runs alone, with a network and processes of its own.
+    /// Returns whether the group must run alone, in its own network and PID namespaces.
     fn is_isolated(&self) -> bool {
         matches!(self, Self::Delay | Self::Fleet | Self::Change)
     }
@@ -170,7 +170,7 @@ pub(crate) fn main() -> Result<ExitCode> {
             .split(',')
             .filter(|peer| has_peers && *peer != SystemKind::Etcd.name());
         arguments.peers = peers.collect::<Vec<_>>().join(",");
-        // A missing peer cannot be installed from inside the new network.
+        // Install missing comparison systems now, because the new network namespace has no internet access.
         systems(&arguments)?;
         if let Some(code) = mesh::delay::link::rerun_in_own_network()? {
             return Ok(code);
@@ -217,7 +217,7 @@ async fn bench(arguments: &BenchArguments) -> Result<BenchmarkRun> {
             ],
         )
         .unwrap_or_else(|_| "none".to_owned()),
-        // Shorten paths of this machine to their last part.
+        // Reduce absolute paths to their file names, to keep local paths out of the results.
         command: format!("weft-bench {}", hide_paths(&command)),
         machine: format!(
             "{} CPUs, {}",
@@ -244,7 +244,8 @@ impl BenchmarkRunner<'_> {
         self.arguments.what.contains(&BenchmarkGroup::All) || self.arguments.what.contains(&what)
     }
 
-    /// Addresses of the servers. Those of an earlier build run beside this one's.
+    /// Returns the server addresses for `system`. An earlier build gets separate addresses, because it runs alongside
+    /// the current build.
     fn hosts(&self, system: &BenchSystem) -> &[IpAddr] {
         match system.name {
             EARLIER => &EARLIER_HOSTS,
@@ -266,7 +267,8 @@ impl BenchmarkRunner<'_> {
             let weft = systems.find(|system| system.kind == SystemKind::Weft);
             self.gateways(round, weft).await?;
         }
-        // Another system begins in each round, so that none always runs on the warmest or busiest machine.
+        // Start each round with a different system, so that no system always runs when the machine is warmest or
+        // busiest.
         let mut systems: Vec<_> = systems.iter().collect();
         let first = (round - 1) % systems.len();
         systems.rotate_left(first);
@@ -280,24 +282,29 @@ impl BenchmarkRunner<'_> {
             return Ok(());
         }
         if self.arguments.earlier.is_some() {
-            // Two builds differ too little to be measured one after the other.
+            // Interleave the two builds, because machine noise would hide their small differences in sequential runs.
             let builds = systems
                 .iter()
                 .filter(|system| system.kind == SystemKind::Weft);
-            in_turns(builds.clone().map(|build| self.loads(round, build))).await;
-            in_turns(builds.map(|build| self.catalogs(round, build))).await;
+            in_turns(
+                builds
+                    .clone()
+                    .map(|build| self.run_shared_cluster_groups(round, build)),
+            )
+            .await;
+            in_turns(builds.map(|build| self.run_fresh_cluster_groups(round, build))).await;
         }
         for system in systems {
             if self.arguments.earlier.is_none() || system.kind != SystemKind::Weft {
-                self.loads(round, system).await;
-                self.catalogs(round, system).await;
+                self.run_shared_cluster_groups(round, system).await;
+                self.run_fresh_cluster_groups(round, system).await;
             }
-            self.troubles(round, system).await;
+            self.run_lifecycle_groups(round, system).await;
         }
         Ok(())
     }
 
-    /// Runs the mesh rows.
+    /// Runs the mesh benchmarks.
     async fn proxies(&self, round: usize) -> Result<()> {
         let plan = self.mesh_benchmark()?;
         let data = self.data.clone();
@@ -308,7 +315,7 @@ impl BenchmarkRunner<'_> {
         mesh::round(&plan, round, &data, &mut found).await
     }
 
-    /// Runs the gateway rows.
+    /// Runs the gateway benchmarks.
     async fn gateways(&self, round: usize, weft: Option<&BenchSystem>) -> Result<()> {
         let plan = self.mesh_benchmark()?;
         let data = self.data.clone();
@@ -321,7 +328,7 @@ impl BenchmarkRunner<'_> {
         mesh::gateway::round(&plan, round, &data, weft, &mut found).await
     }
 
-    /// Runs the rows with delay, for one build after the other.
+    /// Runs the high-latency link benchmarks for each build in sequence.
     async fn delays(&self, round: usize, builds: &[&BenchSystem]) -> Result<()> {
         let plan = self.mesh_benchmark()?;
         let mut found = |system, row: String, figures| match figures {
@@ -334,7 +341,7 @@ impl BenchmarkRunner<'_> {
         Ok(())
     }
 
-    /// Runs the fleet rows or the change rows.
+    /// Runs the `fleet` or `change` benchmark group.
     async fn fleet(&self, round: usize, what: BenchmarkGroup, system: &BenchSystem) {
         let options = &self.arguments.fleet;
         let wanted = &self.arguments.rows;
@@ -369,8 +376,8 @@ impl BenchmarkRunner<'_> {
         })
     }
 
-    /// Runs the rows that share one cluster of three servers.
-    async fn loads(&self, round: usize, system: &BenchSystem) {
+    /// Runs the benchmarks that share one cluster of three servers.
+    async fn run_shared_cluster_groups(&self, round: usize, system: &BenchSystem) {
         let wanted = [
             BenchmarkGroup::Idle,
             BenchmarkGroup::Kv,
@@ -411,8 +418,8 @@ impl BenchmarkRunner<'_> {
         }
     }
 
-    /// Runs the rows that fill the catalog or need other settings, each with a new cluster.
-    async fn catalogs(&self, round: usize, system: &BenchSystem) {
+    /// Runs the benchmarks that fill the catalog or need special settings, each on a new cluster.
+    async fn run_fresh_cluster_groups(&self, round: usize, system: &BenchSystem) {
         let rows = [
             BenchmarkGroup::Acl,
             BenchmarkGroup::Audit,
@@ -474,7 +481,8 @@ impl BenchmarkRunner<'_> {
                 BenchmarkGroup::Views => agents::changes(&cluster, &data, &mut found).await,
                 BenchmarkGroup::Register => catalog::register(&cluster, time, &mut found).await,
                 BenchmarkGroup::Watch => match watch::watchers(&cluster, &mut found).await {
-                    // The connections of two builds together would exceed the usual limit of open files.
+                    // Do not interleave builds here: the connections of both together would exceed the usual open file
+                    // limit.
                     Ok(()) => uninterrupted(watch::many(&cluster, time, &mut found)).await,
                     failed => failed,
                 },
@@ -486,8 +494,8 @@ impl BenchmarkRunner<'_> {
         }
     }
 
-    /// Runs the rows that start, kill and restart servers.
-    async fn troubles(&self, round: usize, system: &BenchSystem) {
+    /// Runs the benchmarks that start, kill and restart their own servers.
+    async fn run_lifecycle_groups(&self, round: usize, system: &BenchSystem) {
         let hosts = &self.arguments.hosts;
         let data = self.data.clone();
         let keys = self.arguments.keys;
@@ -570,7 +578,7 @@ impl BenchmarkRunner<'_> {
     }
 }
 
-/// The requested systems. Missing ones are installed by `tools/setup-peers.sh`.
+/// Returns the systems selected on the command line. Installs missing systems with `tools/setup-peers.sh`.
 fn systems(arguments: &BenchArguments) -> Result<Vec<BenchSystem>> {
     let mut systems = Vec::new();
     if let Some(binary) = &arguments.weft {

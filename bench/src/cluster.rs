@@ -1,6 +1,6 @@
-//! Starts clusters: one or three servers on loopback addresses, with data on a real disk. They are killed when dropped.
+//! Starts clusters of one or three weft, Consul or etcd servers, and waits until they are ready.
 //!
-//! Owns: how weft, Consul and etcd are started, and when they count as ready. Never: measures.
+//! The servers listen on loopback addresses, store their data on a real disk, and are killed when dropped.
 
 mod production;
 
@@ -20,35 +20,36 @@ use crate::peer::SystemKind;
 use crate::stopwatch::BenchStopwatch;
 
 const READY_LIMIT: Duration = Duration::from_secs(60);
-/// weft and Consul get their fastest Raft timing and enough connections for the load.
+/// Consul configuration with the fastest Raft timing and a connection limit high enough for the load.
 const CONFIG: &str = r#"{"performance":{"raft_multiplier":1},"limits":{"http_max_conns_per_client":15000},"disable_update_check":true}"#;
-/// weft also limits the total number of connections, and one row needs more watchers than its default.
+/// weft configuration. It matches Consul's, and also raises the total connection limit, because one benchmark has more
+/// watchers than the default allows.
 const WEFT_CONFIG: &str = r#"{"performance":{"raft_multiplier":1},"limits":{"http_max_conns_per_client":15000,"http_max_conns":15000}}"#;
 
 /// A system that can be started: its kind and executable.
 #[derive(Debug, Clone)]
 pub(crate) struct BenchSystem {
     pub(crate) kind: SystemKind,
-    /// Its name in the results.
+    /// Name of the system in the results.
     pub(crate) name: &'static str,
     pub(crate) binary: PathBuf,
-    /// What the measured servers have enabled in addition.
+    /// Optional feature to enable on the servers.
     pub(crate) feature: Option<BenchFeature>,
 }
 
-/// A feature that is disabled in most rows.
+/// A server feature that is disabled in most benchmarks.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum BenchFeature {
     Acl,
     /// TLS, a gossip key, and ACLs that deny by default.
     Production,
-    /// `Production` with the mesh's CA, from which client agents get their certificates.
+    /// Like `Production`, but client agents get their certificates from the mesh CA.
     AutoEncrypt,
-    /// weft only.
+    /// Writes an audit log. Only weft supports this feature.
     AuditLog,
-    /// weft only: Consul's leader always reads during its lease.
+    /// Enables lease-based reads in weft. Consul's leader always uses them.
     LeaseReads,
-    /// The control plane of Envoys at [`ENVOY_PORT`].
+    /// Serves xDS to Envoy proxies on [`ENVOY_PORT`].
     EnvoyPort,
 }
 
@@ -65,7 +66,7 @@ struct BenchServer {
 pub(crate) struct BenchCluster {
     pub(crate) kind: SystemKind,
     system: BenchSystem,
-    /// Before `dir`: the servers end before their data is removed.
+    /// Declared before `dir`, so that the servers are killed before their data is removed.
     servers: Vec<BenchServer>,
     dir: TempDir,
 }
@@ -127,7 +128,7 @@ impl BenchCluster {
     }
 
     fn consul(&self, number: usize) -> Result<Command> {
-        // One file per server: another server may be reading its own file now.
+        // Write a separate file for each server, because another server may be reading its configuration right now.
         let config = self.dir.path().join(format!("n{}.json", number + 1));
         let text = if self.kind == SystemKind::Weft {
             WEFT_CONFIG
@@ -219,7 +220,7 @@ impl BenchCluster {
         let waited = BenchStopwatch::start();
         while waited.elapsed() < READY_LIMIT {
             self.check_alive()?;
-            if self.leader().await.is_some() && self.all_take_part().await {
+            if self.leader().await.is_some() && self.all_servers_are_healthy().await {
                 return Ok(());
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
@@ -231,7 +232,7 @@ impl BenchCluster {
         )
     }
 
-    async fn all_take_part(&self) -> bool {
+    async fn all_servers_are_healthy(&self) -> bool {
         if !self.kind.has_catalog() {
             return true;
         }
@@ -250,7 +251,7 @@ impl BenchCluster {
         true
     }
 
-    /// Number of the leader, if all running servers agree on it.
+    /// Returns the index of the leader, if all running servers agree on it.
     pub(crate) async fn leader(&self) -> Option<usize> {
         let mut found = None;
         for number in self.running() {
@@ -263,7 +264,7 @@ impl BenchCluster {
         found.filter(|leader| self.servers[*leader].process.is_some())
     }
 
-    /// Number of the leader according to one server.
+    /// Returns the index of the leader as reported by server `number`.
     async fn leader_by(&self, number: usize) -> Option<usize> {
         if self.kind == SystemKind::Etcd {
             let id = self.etcd_status(number).await?["leader"]
@@ -289,7 +290,7 @@ impl BenchCluster {
             .position(|server| server.address == address.ip())
     }
 
-    /// Raft term according to one server; 0 if the system does not report it.
+    /// Returns the Raft term of server `number`, or 0 if the system does not report it.
     pub(crate) async fn term(&self, number: usize) -> Result<u64> {
         if !self.kind.has_catalog() {
             return Ok(0);
@@ -310,8 +311,7 @@ impl BenchCluster {
         serde_json::from_slice(&body).ok()
     }
 
-    /// # Errors
-    /// A server has ended; the error contains the end of its log.
+    /// Returns an error if a server has exited. The error includes the tail of the server's log.
     pub(crate) fn check_alive(&mut self) -> Result<()> {
         for number in 0..self.servers.len() {
             let process = self.servers[number].process.as_mut();
@@ -327,7 +327,7 @@ impl BenchCluster {
         Ok(())
     }
 
-    /// Kills a server with SIGKILL. Its data remain.
+    /// Kills a server with SIGKILL and keeps its data directory.
     pub(crate) fn kill(&mut self, number: usize) {
         self.servers[number].process = None;
     }
@@ -356,7 +356,7 @@ impl BenchCluster {
         &self.system.binary
     }
 
-    /// The flag that a client agent needs to join, if any.
+    /// Returns the extra command-line flag that a client agent needs to join this cluster, if any.
     pub(crate) fn client_settings(&self) -> Option<String> {
         match self.system.feature? {
             BenchFeature::Production => Some(production::settings(self.folder(), false)),

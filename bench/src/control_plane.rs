@@ -1,7 +1,7 @@
-//! Measures the control plane of external Envoys: one agent configures 1,000 proxies, and each of them has to learn that a
-//! service has moved.
+//! Benchmarks the xDS control plane: one agent configures 1,000 proxies, and pushes an endpoint change to all of them.
 //!
-//! Owns: the Envoys' side of the protocol, in this process. Never: starts an Envoy, or sends a request through a proxy.
+//! The proxies are simulated in this process. No Envoy is started and no traffic is proxied.
+//!
 //! Source: Envoy docs, "xDS REST and gRPC protocol", "Incremental xDS"; field numbers of `DeltaDiscoveryRequest` and
 //! `DeltaDiscoveryResponse`.
 
@@ -22,13 +22,13 @@ use crate::procfs;
 use crate::rows::{self, RowSink};
 
 const PROXIES: u16 = 1_000;
-/// First port of the proxies, and of their upstreams, which have an address of their own.
+/// First port of the proxies. Their upstream listeners use the same ports on a different address.
 const FIRST_PORT: u16 = 21_000;
 const CHANGES: u16 = 10;
 const CHANGE_PAUSE: Duration = Duration::from_millis(500);
 const CHANGE_LIMIT: Duration = Duration::from_secs(30);
 const READY_LIMIT: Duration = Duration::from_secs(120);
-/// Pauses between two new connections, and before one that failed is opened again.
+/// Delay between opening two connections.
 const CONNECT_PAUSE: Duration = Duration::from_millis(5);
 const RECONNECT_PAUSE: Duration = Duration::from_secs(1);
 const METHOD: &str =
@@ -61,7 +61,7 @@ pub(crate) async fn proxies(
             let agent = SocketAddr::new(agent.ip(), ENVOY_PORT);
             spawn_local(async move {
                 let mut seen = 0;
-                // An Envoy connects again, too: the agent may not have its configuration yet.
+                // Reconnect as Envoy does, because the agent may not have the proxy's configuration yet.
                 while let Err(error) = follow(number, agent, &board, &mut seen).await {
                     if seen > 0 {
                         return board.fail(error.context(format!("proxy {number}")));
@@ -96,7 +96,7 @@ pub(crate) async fn proxies(
     Ok(())
 }
 
-/// The registration of a proxy in front of the service `db`. Each change moves it to another port.
+/// Returns the registration body of the sidecar proxy of `db`. Each value of `change` gives a different port.
 fn database(change: u16) -> String {
     let port = FIRST_PORT + change;
     format!(
@@ -128,7 +128,7 @@ fn proxy_id(number: u16) -> String {
     format!("web-{number}-proxy")
 }
 
-/// Receives the configuration of a proxy as an Envoy does, until the stream ends.
+/// Subscribes to a proxy's configuration over delta xDS, as Envoy does, until the stream ends.
 async fn follow(number: u16, agent: SocketAddr, board: &ChangeBoard, seen: &mut u32) -> Result<()> {
     let stream = TcpStream::connect(agent).await?;
     stream.set_nodelay(true)?;
@@ -161,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn registrations_are_json() {
+    fn proxy_registration_is_valid_json_with_changed_port() {
         let value: serde_json::Value = serde_json::from_str(&database(7)).unwrap();
         assert_eq!(value["Service"]["Port"], 21_007);
     }

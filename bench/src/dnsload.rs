@@ -1,4 +1,5 @@
-//! DNS load: each concurrent query has a socket of its own. A query without an answer counts as lost after a second.
+//! DNS load generator. Each concurrent query uses its own socket, and counts as lost if it is not answered within a
+//! second.
 
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -15,10 +16,10 @@ use crate::openloop::{ANSWER_LIMIT, OpenLoad, OpenTally, RequestSchedule};
 use crate::stopwatch::BenchStopwatch;
 
 const LOST_AFTER: Duration = Duration::from_secs(1);
-/// Maximum number of queries that a socket sends before others have their turn.
+/// Maximum number of queries that one socket sends before it yields to the other sockets.
 const QUERIES_PER_TURN: usize = 64;
 
-/// A query packet without recursion and EDNS.
+/// Builds a query packet without the recursion flag and without EDNS.
 ///
 /// Source: RFC 1035 §4.1.
 pub(crate) fn question(name: &str, kind: u16) -> Vec<u8> {
@@ -61,7 +62,7 @@ async fn drive(target: SocketAddr, tally: &LoadTally, mut packet: Vec<u8>) {
         packet[..2].copy_from_slice(&id);
         let clock = BenchStopwatch::start();
         if socket.send(&packet).await.is_err() {
-            tally.book(Duration::ZERO, false);
+            tally.record(Duration::ZERO, false);
             tokio::time::sleep(Duration::from_millis(20)).await;
             continue;
         }
@@ -76,17 +77,17 @@ async fn drive(target: SocketAddr, tally: &LoadTally, mut packet: Vec<u8>) {
             }
         });
         let ok = ok.await.unwrap_or(false);
-        tally.book(clock.elapsed(), ok);
+        tally.record(clock.elapsed(), ok);
     }
 }
 
-/// Whether an answer has the code NOERROR and records.
+/// Returns whether a response has the code NOERROR and at least one answer record.
 pub(crate) fn has_records(answer: &[u8]) -> bool {
     answer[3] & 0x0f == 0 && answer[6..8] != [0, 0]
 }
 
-/// Sends the query at a fixed rate, from one socket for each of `load.connections`. Returns once all queries have an answer
-/// or are lost. Must run in a `LocalSet`.
+/// Sends the query at a fixed rate from `load.connections` sockets. Returns once every query is answered or lost. Must
+/// run in a `LocalSet`.
 pub(crate) async fn send(load: OpenLoad, packet: Vec<u8>, tally: Rc<OpenTally>) {
     let load = Rc::new(load);
     let clock = BenchStopwatch::start();
@@ -97,7 +98,7 @@ pub(crate) async fn send(load: OpenLoad, packet: Vec<u8>, tally: Rc<OpenTally>) 
         let packet = packet.clone();
         sockets.spawn_local(async move {
             let schedule = RequestSchedule::new(&load, number);
-            // Without a socket nothing is sent, which the figures show.
+            // Ignore socket errors: they show up in the results as a low send rate.
             let _ = send_on_time(&load, schedule, packet, &tally, clock).await;
         });
     }
@@ -113,8 +114,8 @@ async fn send_on_time(
 ) -> std::io::Result<()> {
     let socket = UdpSocket::bind("127.0.0.1:0").await?;
     socket.connect(load.target).await?;
-    // The kernel cuts one buffer into datagrams (UDP GSO). With a system call for each, a CPU cannot send ten times as many
-    // queries as another one answers.
+    // Use UDP GSO, so that the kernel splits one buffer into datagrams. With one system call per query, a single CPU
+    // could not send ten times the server's peak rate.
     let segments = UdpSocketState::new((&socket).into())?;
     let batch_max = segments.max_gso_segments().min(QUERIES_PER_TURN) * packet.len();
     let mut batch = Vec::with_capacity(batch_max);
@@ -172,20 +173,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_question_follows_rfc_1035() {
+    fn query_packet_is_encoded_as_in_rfc_1035() {
         let packet = question("a.bc", 33);
         assert_eq!(packet[12..], [1, b'a', 2, b'b', b'c', 0, 0, 33, 0, 1]);
         assert_eq!(packet[4..6], [0, 1]);
     }
 
     #[tokio::test]
-    async fn queries_that_are_sent_together_arrive_as_single_datagrams() {
+    async fn batched_queries_arrive_as_separate_datagrams() {
         let server = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let load = OpenLoad {
             target: server.local_addr().unwrap(),
             per_second: 100_000.0,
             connections: 1,
-            // No query counts as late, also on a busy machine.
+            // Use a long pause, so that no query counts as late even on a busy machine.
             pause: ANSWER_LIMIT,
             ramp: Duration::ZERO,
             time: Duration::from_millis(1),

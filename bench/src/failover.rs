@@ -18,14 +18,14 @@ use crate::stopwatch::BenchStopwatch;
 
 const POLL: Duration = Duration::from_millis(3);
 const START_LIMIT: Duration = Duration::from_secs(60);
-/// 50 writes per second while the leader is killed.
+/// Interval between writes in the failover benchmark, which gives 50 writes per second.
 const WRITE_EVERY: Duration = Duration::from_millis(20);
 const WRITE_LIMIT: Duration = Duration::from_secs(10);
-/// Writes continue for this long after the kill, and at least until they succeed again.
+/// Minimum time for which writes continue after the leader is killed. They continue longer if they are still failing.
 const AFTER_KILL: Duration = Duration::from_secs(6);
 const AFTER_KILL_LIMIT: Duration = Duration::from_secs(40);
 
-/// Time from starting the process to the first successful write, with one server and with three.
+/// Measures the time from process start to the first successful write, with one server and with three.
 pub(crate) async fn start(
     system: &BenchSystem,
     hosts: &[IpAddr],
@@ -50,7 +50,7 @@ pub(crate) async fn start(
     Ok(())
 }
 
-/// Time from starting the process to the first stale read, after `kill -9` and with this many keys on disk.
+/// Measures the time from a restart after `kill -9` to the first stale read, with `keys` keys on disk.
 pub(crate) async fn restart(
     system: &BenchSystem,
     hosts: &[IpAddr],
@@ -60,7 +60,7 @@ pub(crate) async fn restart(
 ) -> Result<()> {
     let mut cluster = BenchCluster::ready(system, &hosts[..1], data).await?;
     fill(&cluster, 0, keys, 256).await?;
-    // Wait, as in real use: a server with 100,000 keys may then have finished a snapshot.
+    // Pause before the kill, so that a server with 100,000 keys can finish a snapshot as it would in real use.
     tokio::time::sleep(Duration::from_secs(2)).await;
     cluster.kill(0);
     let clock = BenchStopwatch::start();
@@ -70,7 +70,7 @@ pub(crate) async fn restart(
     let mut request = Vec::new();
     kind.get(&mut request, &format!("bench/{last:05}"), ReadMode::Stale);
     until(clock, cluster.client(0), &request, |status, body| {
-        kind.carries(status, body, &value(last))
+        kind.contains_value(status, body, &value(last))
     })
     .await
     .context("the first read")?;
@@ -96,18 +96,18 @@ pub(crate) async fn restart(
     Ok(())
 }
 
-/// Repeats a request until its response `holds`.
+/// Repeats a request until `is_expected` returns true for the response's status and body.
 pub(crate) async fn until(
     clock: BenchStopwatch,
     target: SocketAddr,
     request: &[u8],
-    holds: impl Fn(u16, &[u8]) -> bool,
+    is_expected: impl Fn(u16, &[u8]) -> bool,
 ) -> Result<()> {
     while clock.elapsed() < START_LIMIT {
         if let Ok(mut connection) = BenchConnection::open(target).await
             && let Ok(Ok(status)) =
                 tokio::time::timeout(WRITE_LIMIT, connection.exchange(request)).await
-            && holds(status, connection.body())
+            && is_expected(status, connection.body())
         {
             return Ok(());
         }
@@ -116,15 +116,15 @@ pub(crate) async fn until(
     bail!("did not happen within 60 s")
 }
 
-/// Results of the writers: time and key of each acknowledged write, and the number of failed ones.
+/// The time and key of each acknowledged write, and the number of failed writes.
 #[derive(Debug, Default)]
 struct WriterResults {
     accepted: Vec<(Duration, u64)>,
     failed: u64,
 }
 
-/// Kills the leader repeatedly under 50 writes per second. Measures the longest gap between acknowledgements, and in
-/// the end checks that no acknowledged write is lost.
+/// Kills the leader repeatedly under a load of 50 writes per second. Measures the longest gap between acknowledgements,
+/// and finally checks that no acknowledged write was lost.
 pub(crate) async fn failover(
     system: &BenchSystem,
     hosts: &[IpAddr],
@@ -141,7 +141,9 @@ pub(crate) async fn failover(
             .leader()
             .await
             .context("no leader before the kill")?;
-        let written = around_a_kill(&mut cluster, leader, u64::try_from(kill)? * 1_000_000).await?;
+        let written =
+            write_during_leader_kill(&mut cluster, leader, u64::try_from(kill)? * 1_000_000)
+                .await?;
         let mut last = Duration::ZERO;
         let mut gap = Duration::ZERO;
         for (at, _) in &written.accepted {
@@ -174,9 +176,8 @@ pub(crate) async fn failover(
     Ok(())
 }
 
-/// Writes to the two other servers for one second, kills the leader, and continues until writes have succeeded again
-/// for a while.
-async fn around_a_kill(
+/// Writes to the two followers for one second, kills the leader, and keeps writing until writes succeed again.
+async fn write_during_leader_kill(
     cluster: &mut BenchCluster,
     leader: usize,
     first_key: u64,
@@ -190,7 +191,7 @@ async fn around_a_kill(
         let target = cluster.client((leader + 1 + usize::try_from(number % 2)?) % 3);
         let kind = cluster.kind;
         let key = first_key + number;
-        let book = Arc::clone(&written);
+        let results = Arc::clone(&written);
         tasks.spawn(async move {
             let mut request = Vec::new();
             kind.put(&mut request, &format!("kill/{key}"), &value(key));
@@ -201,10 +202,10 @@ async fn around_a_kill(
                     .await
             })
             .await;
-            let mut book = book.lock().expect("no writer panics");
+            let mut results = results.lock().expect("no writer panics");
             match ok {
-                Ok(Ok(200)) => book.accepted.push((clock.elapsed(), key)),
-                _ => book.failed += 1,
+                Ok(Ok(200)) => results.accepted.push((clock.elapsed(), key)),
+                _ => results.failed += 1,
             }
         });
         number += 1;
@@ -232,7 +233,7 @@ async fn around_a_kill(
     Ok(written)
 }
 
-/// Number of acknowledged writes that a consistent read does not return.
+/// Counts the acknowledged writes that a consistent read does not return.
 async fn lost(cluster: &BenchCluster, accepted: &[u64]) -> Result<usize> {
     let leader = cluster
         .leader()
@@ -248,7 +249,7 @@ async fn lost(cluster: &BenchCluster, accepted: &[u64]) -> Result<usize> {
         let status = connection.exchange(&request).await?;
         if !cluster
             .kind
-            .carries(status, connection.body(), &value(*key))
+            .contains_value(status, connection.body(), &value(*key))
         {
             lost += 1;
         }
@@ -261,7 +262,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_request_is_repeated_until_it_holds() {
+    async fn request_is_retried_until_response_is_expected() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let target = listener.local_addr().unwrap();
         tokio::spawn(async move {

@@ -1,24 +1,24 @@
-//! Figures and their statistics: percentiles within a run, medians over rounds.
+//! Benchmark metrics and their statistics: percentiles within a round, and medians across rounds.
 
 use std::collections::BTreeMap;
 
-/// Name in the results of an earlier build of weft.
+/// System name under which an earlier build of weft appears in the results.
 pub(crate) const EARLIER: &str = "weft, earlier";
 
-/// Results of one row of one system in one round, by name; the names contain the units.
+/// Metrics of one benchmark row for one system and round, keyed by name. Each name includes its unit.
 pub(crate) type RowFigures = BTreeMap<&'static str, f64>;
 
-/// One measured row.
+/// The metrics of one benchmark row for one system and round.
 #[derive(Debug, Clone)]
 pub(crate) struct RowSample {
     pub(crate) row: String,
     pub(crate) system: &'static str,
-    /// Number of the round, from 1.
+    /// Round number, starting at 1.
     pub(crate) round: usize,
     pub(crate) figures: RowFigures,
 }
 
-/// The value below which the fraction `part` (0 to 1) of the values lies; 0 if there are none. Sorts the values.
+/// Returns the quantile `part` (0 to 1) of `values`, or 0 if the slice is empty. Sorts the slice.
 pub(crate) fn percentile(values: &mut [u32], part: f64) -> f64 {
     if values.is_empty() {
         return 0.0;
@@ -33,7 +33,7 @@ pub(crate) fn percentile(values: &mut [u32], part: f64) -> f64 {
     f64::from(values[rank])
 }
 
-/// The middle value, or the mean of the two middle ones; 0 if there are none.
+/// Returns the median of `values`, or 0 if the slice is empty.
 pub(crate) fn median(values: &[f64]) -> f64 {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
@@ -44,7 +44,7 @@ pub(crate) fn median(values: &[f64]) -> f64 {
     }
 }
 
-/// All values of one figure, one per round.
+/// Returns the value of one metric in each round.
 pub(crate) fn over_rounds(
     samples: &[RowSample],
     row: &str,
@@ -59,8 +59,8 @@ pub(crate) fn over_rounds(
         .collect()
 }
 
-/// A figure of `system` divided by that of `other`, for each round that has both. The speed of a shared machine drifts,
-/// and the samples of one round have about the same.
+/// Returns the ratio of a metric of `system` to the same metric of `other`, for each round that measured both.
+/// Comparing within a round cancels out the drifting speed of a shared machine.
 pub(crate) fn ratios_by_round(
     samples: &[RowSample],
     row: &str,
@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn middles() {
+    fn percentile_and_median_handle_unsorted_and_empty_input() {
         assert_eq!(percentile(&mut [5, 1, 3, 2, 4], 0.5), 3.0);
         assert_eq!(percentile(&mut [5, 1, 3, 2, 4], 1.0), 5.0);
         assert_eq!(percentile(&mut [], 0.5), 0.0);

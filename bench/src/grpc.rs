@@ -1,21 +1,21 @@
-//! A gRPC call with messages in both directions, and the few parts of protobuf's encoding that the benchmarks need.
+//! A minimal bidirectional streaming gRPC client, and the parts of the protobuf encoding that the benchmarks need.
 //!
-//! Owns: the framing of messages. Never: knows a service.
+//! This module frames messages and is independent of any particular service.
 
 use anyhow::{Result, bail};
 use bytes::Bytes;
 use http::{Method, Request, StatusCode};
 use tokio::net::TcpStream;
 
-/// Bytes before each message: whether it is compressed, and its length.
+/// Length of the gRPC message prefix, which holds the compression flag and the message length.
 const PREFIX_BYTES: usize = 5;
 
-/// An open call on a connection of its own.
+/// A streaming gRPC call on a dedicated connection.
 #[derive(Debug)]
 pub(crate) struct GrpcCall {
     requests: h2::SendStream<Bytes>,
     responses: h2::RecvStream,
-    /// Received bytes after the last whole message.
+    /// Buffered bytes that have not been returned as a message yet.
     received: Vec<u8>,
 }
 
@@ -24,7 +24,7 @@ impl GrpcCall {
     pub(crate) async fn open(stream: TcpStream, method: &str, first: &[u8]) -> Result<Self> {
         let (client, connection) = h2::client::handshake(stream).await?;
         tokio::task::spawn_local(async move {
-            // Errors of the connection also appear in the call.
+            // Ignore the result: connection errors are also reported by the call's streams.
             let _ = connection.await;
         });
         let request = Request::builder()
@@ -50,7 +50,7 @@ impl GrpcCall {
         Ok(self.requests.send_data(framed(message)?, false)?)
     }
 
-    /// The next message. An error if the call has ended.
+    /// Returns the next message, or an error if the call has ended.
     pub(crate) async fn receive(&mut self) -> Result<Vec<u8>> {
         loop {
             if let Some(length) = self.received.get(1..PREFIX_BYTES) {
@@ -80,7 +80,7 @@ fn framed(message: &[u8]) -> Result<Bytes> {
     Ok([&[0], &length[..], message].concat().into())
 }
 
-/// Encodes a field that contains a text or another message.
+/// Encodes a length-delimited protobuf field, such as a string or a nested message.
 ///
 /// Source: protobuf docs, "Encoding".
 pub(crate) fn field(number: u8, content: &[u8]) -> Vec<u8> {
@@ -91,15 +91,15 @@ pub(crate) fn field(number: u8, content: &[u8]) -> Vec<u8> {
     [&[number << 3 | 2, length], content].concat()
 }
 
-/// Contents of all fields with this number that contain a text or another message.
+/// Returns the contents of all length-delimited fields with this field number.
 pub(crate) fn contents(message: &[u8], number: u64) -> Vec<&[u8]> {
     let mut rest = message;
     let mut found = Vec::new();
-    while let Some(tag) = take_number(&mut rest) {
+    while let Some(tag) = take_varint(&mut rest) {
         let length = match tag & 7 {
-            0 => take_number(&mut rest).map(|_| 0),
+            0 => take_varint(&mut rest).map(|_| 0),
             1 => Some(8),
-            2 => take_number(&mut rest),
+            2 => take_varint(&mut rest),
             5 => Some(4),
             _ => None,
         };
@@ -117,8 +117,8 @@ pub(crate) fn contents(message: &[u8], number: u64) -> Vec<&[u8]> {
     found
 }
 
-/// Takes a number of variable length.
-fn take_number(rest: &mut &[u8]) -> Option<u64> {
+/// Decodes a varint and advances `rest` past it.
+fn take_varint(rest: &mut &[u8]) -> Option<u64> {
     let mut number = 0;
     let mut shift = 0;
     loop {
@@ -137,9 +137,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn contents_are_found_between_other_fields() {
+    fn length_delimited_fields_are_found_among_other_wire_types() {
         let long = [&[2 << 3 | 2, 0x80, 0x01], &[b'x'; 128][..]].concat();
-        // A number of two bytes, and fixed ones of eight and four bytes.
+        // Fields of other wire types: a two-byte varint, a fixed64 and a fixed32.
         let others = [8, 0x96, 0x01, 25, 1, 2, 3, 4, 5, 6, 7, 8, 37, 1, 2, 3, 4];
         let message = [field(2, b"a"), others.to_vec(), long, field(3, b"b")].concat();
         let found = contents(&message, 2);
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn messages_are_separated() {
+    async fn messages_in_one_data_frame_are_received_separately() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let server = async {

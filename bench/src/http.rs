@@ -1,7 +1,7 @@
-//! A minimal keep-alive HTTP/1.1 client. It does as little work per response as possible, so that the load generator is
-//! not the bottleneck.
+//! A minimal keep-alive HTTP/1.1 client.
 //!
-//! Owns: finding the end of a response (Content-Length, chunked). Never: parses headers that it does not need.
+//! The client parses only the headers that it needs, such as those that delimit a response, so that the load generator
+//! is not the bottleneck.
 
 use std::io;
 use std::net::SocketAddr;
@@ -10,7 +10,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 const READ_BYTES: usize = 64 << 10;
-/// Maximum size of a response; the largest expected one has some 100 KiB.
+/// Maximum size of a response. The largest expected response is about 100 KiB.
 const ANSWER_BYTES_MAX: usize = 16 << 20;
 
 #[derive(Debug)]
@@ -78,19 +78,19 @@ impl BenchConnection {
         Ok(())
     }
 
-    /// `X-Consul-Index` of the last response.
+    /// Returns the `X-Consul-Index` header of the last response.
     pub(crate) fn index(&self) -> Option<u64> {
         self.number(b"x-consul-index:")
     }
 
-    /// Value of a header of the last response. `name` has lower case letters and ends with a colon.
+    /// Returns a numeric header of the last response. `name` must be lowercase and end with a colon.
     pub(crate) fn number(&self, name: &[u8]) -> Option<u64> {
         let head = &self.answer[..head_end(&self.answer)?];
         let value = std::str::from_utf8(header(head, name)?);
         value.ok()?.trim().parse().ok()
     }
 
-    /// Body of the last response as received: a chunked one includes its chunk sizes.
+    /// Returns the raw body of the last response. A chunked body still contains its chunk sizes.
     pub(crate) fn body(&self) -> &[u8] {
         head_end(&self.answer).map_or(&[], |end| &self.answer[end..])
     }
@@ -110,12 +110,12 @@ pub(crate) async fn once(
     Ok((status, connection.body().to_vec()))
 }
 
-/// The status once the response is complete; `None` if more data is expected.
+/// Returns the status if the response is complete, or `None` if more data is expected.
 fn complete(answer: &[u8]) -> io::Result<Option<u16>> {
     Ok(first_response(answer)?.map(|(status, _)| status))
 }
 
-/// Status and length of the first response in `answer`; `None` if more data is expected.
+/// Returns the status and length of the first response in `answer`, or `None` if more data is expected.
 pub(crate) fn first_response(answer: &[u8]) -> io::Result<Option<(u16, usize)>> {
     let Some(body_from) = head_end(answer) else {
         return Ok(None);
@@ -155,7 +155,7 @@ pub(crate) fn header<'h>(head: &'h [u8], name: &[u8]) -> Option<&'h [u8]> {
     })
 }
 
-/// Length of a body in chunks; `None` if more data is expected.
+/// Returns the length of a chunked body, or `None` if more data is expected.
 fn chunks_end(body: &[u8]) -> Option<usize> {
     let mut from = 0;
     loop {
@@ -163,7 +163,7 @@ fn chunks_end(body: &[u8]) -> Option<usize> {
         let line = rest.windows(2).position(|w| w == b"\r\n")?;
         let size = std::str::from_utf8(&rest[..line]).ok()?;
         let size = usize::from_str_radix(size.trim(), 16).ok()?;
-        // The line and the chunk both end with two bytes.
+        // The size line and the chunk data are each followed by CRLF.
         from += line + 2 + size + 2;
         if body.len() < from {
             return None;
@@ -179,7 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_is_complete_when_its_body_is() {
+    fn response_is_complete_only_after_its_whole_body() {
         for (answer, want) in [
             ("HTTP/1.1 200 OK\r\nContent-Le", None),
             ("HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nh", None),
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn responses_that_arrive_together_are_separated() {
+    fn pipelined_responses_are_parsed_one_at_a_time() {
         let first = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nhi\r\n0\r\n\r\n";
         let second = "HTTP/1.1 429 No\r\nContent-Length: 1\r\n\r\nx";
         let both = format!("{first}{second}");

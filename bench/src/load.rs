@@ -1,6 +1,6 @@
 //! A closed-loop load generator: N connections with one request in flight each, for a limited time.
 //!
-//! Owns: request counts, latencies, and the servers' CPU time. Never: uses more than one thread.
+//! The generator runs on one thread, and records request counts, latencies and the servers' CPU time.
 
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
@@ -15,22 +15,22 @@ use crate::procfs;
 use crate::stopwatch::BenchStopwatch;
 use crate::turns;
 
-/// Maximum number of latencies kept for a row (4 MiB); rows end long before.
+/// Maximum number of latency samples per benchmark (4 MiB). Benchmarks normally record far fewer.
 const LATENCIES_MAX: usize = 1 << 20;
 const WARM_UP: Duration = Duration::from_millis(700);
 const ANSWER_LIMIT: Duration = Duration::from_secs(15);
 
-/// Load of one row.
+/// Parameters of the load for one benchmark.
 #[derive(Debug, Clone)]
 pub(crate) struct LoadSettings {
     pub(crate) target: SocketAddr,
     pub(crate) connections: usize,
     pub(crate) time: Duration,
-    /// Processes whose CPU time is divided by the number of operations.
+    /// PIDs of the processes whose CPU time per operation is reported.
     pub(crate) pids: Vec<u32>,
 }
 
-/// Results that the connections share.
+/// Counters and latencies shared by all connections.
 #[derive(Debug, Default)]
 pub(crate) struct LoadTally {
     pub(crate) measuring: Cell<bool>,
@@ -38,19 +38,19 @@ pub(crate) struct LoadTally {
     done: Cell<u64>,
     failed: Cell<u64>,
     next: Cell<u64>,
-    /// Status of the last failed request; 0 if there was none.
+    /// Status of the most recent error response, or 0 if there was none.
     refused: Cell<u16>,
     micros: RefCell<Vec<u32>>,
 }
 
 impl LoadTally {
-    /// A new number for each request.
+    /// Returns the next request sequence number.
     pub(crate) fn number(&self) -> u64 {
         self.next.replace(self.next.get() + 1)
     }
 
     /// Records a finished operation.
-    pub(crate) fn book(&self, took: Duration, ok: bool) {
+    pub(crate) fn record(&self, took: Duration, ok: bool) {
         if !self.measuring.get() {
             return;
         }
@@ -65,7 +65,7 @@ impl LoadTally {
     }
 }
 
-/// Sends HTTP requests, which `make` builds from their numbers. A status of 300 or more counts as a failure.
+/// Sends HTTP requests that `make` builds from a sequence number. A status of 300 or more counts as a failure.
 pub(crate) async fn run(
     load: &LoadSettings,
     make: impl Fn(u64, &mut Vec<u8>) + 'static,
@@ -82,7 +82,7 @@ pub(crate) async fn run(
     measure(local, &tally, load).await
 }
 
-/// Runs the tasks of `local` for the warm-up and the measured time, and computes the figures.
+/// Runs the tasks of `local` for the warm-up and the measurement period, and computes the metrics.
 pub(crate) async fn measure(
     local: tokio::task::LocalSet,
     tally: &LoadTally,
@@ -137,7 +137,7 @@ async fn drive(target: SocketAddr, tally: &LoadTally, make: &dyn Fn(u64, &mut Ve
     let mut request = Vec::new();
     while !tally.over.get() {
         let Ok(mut connection) = BenchConnection::open(target).await else {
-            tally.book(Duration::ZERO, false);
+            tally.record(Duration::ZERO, false);
             tokio::time::sleep(Duration::from_millis(20)).await;
             continue;
         };
@@ -146,7 +146,7 @@ async fn drive(target: SocketAddr, tally: &LoadTally, make: &dyn Fn(u64, &mut Ve
             let clock = BenchStopwatch::start();
             let answer = tokio::time::timeout(ANSWER_LIMIT, connection.exchange(&request)).await;
             let ok = matches!(answer, Ok(Ok(status)) if status < 300);
-            tally.book(clock.elapsed(), ok);
+            tally.record(clock.elapsed(), ok);
             if let Ok(Ok(status)) = answer
                 && !ok
             {

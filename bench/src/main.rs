@@ -1,9 +1,8 @@
-//! The benchmark harness: runs weft, Consul, etcd and other proxies alternately on this machine. Each row of the
-//! results is the cost of one operation.
+//! The benchmark harness. Runs weft, Consul, etcd and other proxies alternately on this machine. Each benchmark
+//! produces one row of the results table, usually the cost of one operation.
 //!
-//! Owns: starting and stopping its own servers, the load generator and the figures.
-//! Never: connects to anything but loopback addresses and its own network namespaces, runs without limits of count and
-//! time, or stops a process that it did not start.
+//! The harness connects only to loopback addresses and its own network namespaces. Every run is bounded in count and
+//! time, and the harness stops only processes that it started.
 #![forbid(unsafe_code)]
 
 mod acl;

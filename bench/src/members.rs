@@ -1,6 +1,7 @@
-//! Measures how the cost of a server and of a client agent grows with the gossip pool: 100, 1,000 and 10,000 members.
+//! Measures how the resource usage of a server and a client agent grows with a gossip pool of 100, 1,000 and 10,000
+//! members.
 //!
-//! Owns: the sizes and the figures. Never: measures how fast an update spreads; `weft-sim` does.
+//! The propagation speed of gossip updates is measured by `weft-sim` instead.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
@@ -20,21 +21,22 @@ use crate::simulated_pool::{self, SimulatedPool};
 use crate::stopwatch::BenchStopwatch;
 
 const SIZES: [u16; 3] = [100, 1_000, 10_000];
-/// Pause before the measurements. Only after 30 seconds does a new leader look for nodes that are not in the pool.
+/// Delay before the measurements. A new leader waits 30 seconds before it looks for catalog nodes that are missing from
+/// the gossip pool.
 const SETTLE: Duration = Duration::from_secs(32);
 const IDLE_WATCH: Duration = Duration::from_secs(20);
-/// Number of members that join one after the other, and the pause before each.
+/// Number of members that join one at a time.
 const SINGLE_JOINS: usize = 5;
 const JOIN_PAUSE: Duration = Duration::from_secs(1);
-/// Number of members that join at once, and the time afterwards that counts towards their CPU time.
+/// Number of members that join in a single burst.
 const BURST_JOINS: usize = 100;
 const BURST_WATCH: Duration = Duration::from_secs(10);
 const CATALOG_LIMIT: Duration = Duration::from_secs(180);
 
-/// Name of the row with the exponents.
+/// Name of the result row that reports the growth exponents.
 pub(crate) const EXPONENTS: &str = "members.exponents";
 
-/// Each member has a list of all others, so every figure may grow in proportion.
+/// Growth limits of the metrics. Every metric may grow linearly, because each member stores the full member list.
 pub(crate) const GROWTH: [GrowthLimit; 8] = [
     total("load_s", "load"),
     total("rss_mib", "RSS"),
@@ -46,7 +48,8 @@ pub(crate) const GROWTH: [GrowthLimit; 8] = [
     total("agent_cpu_percent", "agent idle CPU"),
 ];
 
-/// Measures each size with a new server. There is only one, because simulated members pass nothing on to the others.
+/// Measures each pool size with a new server. The cluster has a single server, because simulated members do not relay
+/// gossip.
 pub(crate) async fn members(
     system: &BenchSystem,
     host: IpAddr,
@@ -61,7 +64,7 @@ pub(crate) async fn members(
         sizes.push((f64::from(size), figures.clone()));
         found(format!("members.{size}"), figures);
     }
-    // In the smallest pool, fixed costs would hide a figure that grows too fast.
+    // Skip the smallest pool, whose fixed costs would hide a metric that grows too fast.
     found(EXPONENTS.to_owned(), scale::exponents(&sizes[1..], &GROWTH));
     Ok(())
 }
@@ -139,13 +142,13 @@ async fn wait_for_newest(server: SocketAddr, pool: &SimulatedPool) -> Result<()>
     while gossip_checks(server, &path).await? == 0 {
         let waited = waited.elapsed();
         ensure!(waited < CATALOG_LIMIT, "{name} is not in the catalog");
-        // The result is exact to 5 %, and the requests cost the server little.
+        // Back off in proportion to the elapsed time, which keeps the error within 5 % and the server load low.
         tokio::time::sleep(waited / 20).await;
     }
     Ok(())
 }
 
-/// Number of `serfHealth` checks in the response.
+/// Requests `path` and returns the number of `serfHealth` checks in the response.
 async fn gossip_checks(server: SocketAddr, path: &str) -> Result<usize> {
     let mut connection = BenchConnection::open(server).await?;
     let mut request = Vec::new();

@@ -1,10 +1,10 @@
-//! An open-loop load generator: requests start by the clock, whether or not earlier ones have been answered.
+//! A single-threaded open-loop load generator: requests start on a fixed schedule, whether or not earlier requests have
+//! been answered.
 //!
-//! Owns: the schedule of the requests, their connections, and what became of them.
-//! Never: counts a response that comes after [`ANSWER_LIMIT`] as served, or uses more than one thread.
+//! A response that arrives after [`ANSWER_LIMIT`] does not count as served.
 //!
-//! Requests that are due together are sent together, without waiting for responses (HTTP/1.1 pipelining). This makes a
-//! request so cheap that one CPU can send many times more than servers with the same CPU can serve.
+//! Requests that are due together are pipelined (HTTP/1.1). This makes a request so cheap that one CPU can send many
+//! times more requests than servers with the same CPU can serve.
 
 use std::cell::{Cell, Ref, RefCell};
 use std::collections::VecDeque;
@@ -19,22 +19,22 @@ use tokio::task::JoinSet;
 use crate::http;
 use crate::stopwatch::BenchStopwatch;
 
-/// Time after which a client gives up. It then closes the connection, and all requests that wait there have failed.
+/// Client timeout. When it expires, the client closes the connection, and all requests pending on that connection fail.
 pub(crate) const ANSWER_LIMIT: Duration = Duration::from_secs(2);
-/// Requests that this program cannot send within this time after [`OpenLoad::pause`] are never sent: their latency
-/// would be its own.
+/// Maximum delay in sending a request, in addition to [`OpenLoad::pause`]. Later requests are skipped, because their
+/// latency would reflect the load generator rather than the server.
 const SEND_LIMIT: Duration = Duration::from_millis(100);
-/// Length of the periods for which results are counted.
+/// Length of the time windows into which results are grouped.
 pub(crate) const WINDOW: Duration = Duration::from_millis(250);
-/// Maximum number of requests that wait for a response on a connection. Further ones fail.
+/// Maximum number of pending requests per connection. Further requests fail.
 const WAITING_MAX: usize = 1_024;
 const READ_BYTES: usize = 16 << 10;
-/// Pause before another connection, after one that failed.
+/// Delay before reconnecting after a connection fails.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(50);
-/// Time after which the kernel repeats a SYN that the server has dropped, because its accept queue was full.
+/// Time after which the kernel retransmits a SYN, for example one that was dropped because the accept queue was full.
 const SYN_RETRY: Duration = Duration::from_secs(1);
 
-/// Load of a fixed rate.
+/// Parameters of a fixed-rate load.
 #[derive(Debug, Clone)]
 pub(crate) struct OpenLoad {
     pub(crate) target: SocketAddr,
@@ -42,12 +42,12 @@ pub(crate) struct OpenLoad {
     pub(crate) connections: u32,
     /// Minimum time between two writes to a connection.
     pub(crate) pause: Duration,
-    /// Time over which the connections begin, one after the other. Otherwise all of them would time out together.
+    /// Period over which the connections' start times are staggered, so that they do not all time out together.
     pub(crate) ramp: Duration,
     pub(crate) time: Duration,
 }
 
-/// Writes the next request.
+/// Callback that writes the next request into a buffer.
 pub(crate) type MakeRequest = Rc<dyn Fn(&mut Vec<u8>)>;
 
 /// Times at which the requests of one connection are due.
@@ -60,7 +60,8 @@ pub(crate) struct RequestSchedule {
 }
 
 impl RequestSchedule {
-    /// Schedule of the connection `number`, from 0: the connections take turns.
+    /// Creates the schedule of connection `number`, starting at 0. The schedules of the connections are interleaved
+    /// evenly.
     pub(crate) fn new(load: &OpenLoad, number: u32) -> Self {
         let every = Duration::from_secs_f64(f64::from(load.connections) / load.per_second);
         let every = every.max(Duration::from_micros(1));
@@ -79,13 +80,13 @@ impl RequestSchedule {
         Some(due)
     }
 
-    /// As [`Self::take_due`], and whether the request can still be sent on time.
+    /// Like [`Self::take_due`], but also returns whether the request can still be sent on time.
     pub(crate) fn take_sendable(&mut self, now: Duration) -> Option<(Duration, bool)> {
         let due = self.take_due(now)?;
         Some((due, now.saturating_sub(due) < self.delay_max))
     }
 
-    /// Time until the next request is due.
+    /// Returns the time until the next request is due.
     pub(crate) fn pause(&self, now: Duration) -> Duration {
         self.next.saturating_sub(now)
     }
@@ -95,18 +96,18 @@ impl RequestSchedule {
     }
 }
 
-/// Results of one window.
+/// Results of one time window.
 #[derive(Debug, Default)]
 pub(crate) struct LoadWindow {
-    /// Number of requests that were due in it.
+    /// Number of requests that were due in this window.
     pub(crate) due: usize,
-    /// Times from being due to the response, of those that were served.
+    /// Latency of each served request, measured from its scheduled time.
     pub(crate) micros: Vec<u32>,
-    /// Number of requests whose response arrived in it.
+    /// Number of successful responses that arrived in this window.
     served: u32,
 }
 
-/// Results that the connections share.
+/// Counters and latencies shared by all connections.
 #[derive(Debug, Default)]
 pub(crate) struct OpenTally {
     windows: RefCell<Vec<LoadWindow>>,
@@ -150,7 +151,7 @@ impl OpenTally {
         self.windows.borrow()
     }
 
-    /// Number of requests served per second in the windows between two times.
+    /// Returns the number of requests served per second between `from` and `to`.
     pub(crate) fn served_per_second(&self, from: Duration, to: Duration) -> f64 {
         let windows = self.windows.borrow();
         let between = window_at(from)..window_at(to).min(windows.len());
@@ -159,18 +160,18 @@ impl OpenTally {
         f64::from(served) / (to.saturating_sub(from)).as_secs_f64()
     }
 
-    /// Number of requests that were sent, and of those that were refused.
+    /// Returns the number of requests sent and the number of error responses.
     pub(crate) fn sent_and_refused(&self) -> (u32, u32) {
         (self.sent.get(), self.refused.get())
     }
 
-    /// Number of requests that failed unsent, because the server did not accept a connection in time.
+    /// Returns the number of requests that were never sent because the server did not accept a connection in time.
     pub(crate) fn unconnected(&self) -> u32 {
         self.unconnected.get()
     }
 }
 
-/// Index of the window to which a time belongs.
+/// Returns the index of the window that contains `time`.
 pub(crate) fn window_at(time: Duration) -> usize {
     usize::try_from(time.as_millis() / WINDOW.as_millis()).unwrap_or_default()
 }
@@ -193,7 +194,7 @@ pub(crate) async fn send(load: OpenLoad, make: MakeRequest, tally: Rc<OpenTally>
     while clients.join_next().await.is_some() {}
 }
 
-/// A client that sends its requests on time, over one connection after the other.
+/// A client that sends requests on schedule over one connection, and reconnects when necessary.
 struct OpenClient {
     schedule: RequestSchedule,
     load: Rc<OpenLoad>,
@@ -202,14 +203,14 @@ struct OpenClient {
     clock: BenchStopwatch,
 }
 
-/// Data of an open connection.
+/// Buffers and pending requests of an open connection.
 #[derive(Default)]
 struct PipelinedRequests {
-    /// The last request.
+    /// The most recently built request.
     request: Vec<u8>,
     /// Requests that the socket has not accepted yet.
     unsent: Vec<u8>,
-    /// Due times of the requests without a response.
+    /// Scheduled times of the requests that are still waiting for a response.
     waiting: VecDeque<Duration>,
     answer: Vec<u8>,
 }
@@ -222,7 +223,7 @@ impl OpenClient {
                 if self.use_connection(&stream).await.is_ok() {
                     continue;
                 }
-                // What is due when the server closes the connection fails.
+                // Count the requests that were due when the server closed the connection as failed.
                 while let Some(due) = self.schedule.take_due(self.clock.elapsed()) {
                     self.tally.count_due(due);
                 }
@@ -231,7 +232,7 @@ impl OpenClient {
         }
     }
 
-    /// Opens a connection, and counts the requests that the server's delay has made too late.
+    /// Opens a connection, and counts the requests that missed their deadline because the server was slow to accept it.
     async fn connect(&mut self) -> Option<TcpStream> {
         let began = self.clock.elapsed();
         let connected = TcpStream::connect(self.load.target);
@@ -241,7 +242,7 @@ impl OpenClient {
         let missed_until = match stream {
             None => now,
             Some(_) if now >= began + SYN_RETRY => now.saturating_sub(self.schedule.delay_max),
-            // A shorter delay may be that of this program.
+            // A delay shorter than a SYN retransmission may be caused by the load generator itself.
             Some(_) => return stream,
         };
         while let Some(due) = self.schedule.take_due(missed_until) {
@@ -251,9 +252,9 @@ impl OpenClient {
         stream
     }
 
-    /// Sends requests until one of them has no response within [`ANSWER_LIMIT`], or all are done.
+    /// Sends requests until the schedule ends or a request gets no response within [`ANSWER_LIMIT`].
     ///
-    /// Errors: the server closed the connection.
+    /// Returns an error if the server closes the connection.
     async fn use_connection(&mut self, stream: &TcpStream) -> io::Result<()> {
         stream.set_nodelay(true)?;
         // A surge opens more connections than there are ports. Closing with a reset frees the port at once.
@@ -304,7 +305,7 @@ impl OpenClient {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
             Err(error) => return Err(error),
         }
-        // Requests of a row differ by a few digits at most.
+        // Estimate the number of requests from the byte count, since all requests have almost the same length.
         let left = requests.unsent.len().div_ceil(length);
         self.tally.count_sent(before - left);
         Ok(())
@@ -347,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn connections_share_the_rate() {
+    fn connection_schedules_add_up_to_requested_rate() {
         let load = load(([127, 0, 0, 1], 1).into());
         let mut due = Vec::new();
         for number in 0..4 {
@@ -360,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn late_and_refused_responses_are_not_served() {
+    fn late_and_refused_responses_are_not_counted_as_served() {
         let tally = OpenTally::default();
         let ms = Duration::from_millis;
         for _ in 0..3 {
@@ -378,14 +379,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn requests_do_not_wait_for_responses() {
+    async fn requests_are_sent_without_waiting_for_responses() {
         use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let target = listener.local_addr().unwrap();
         let server = async {
             let (mut stream, _) = listener.accept().await.unwrap();
-            // The responses begin only when all requests are there.
+            // Respond only after all requests have arrived.
             let mut requests = [0; 100];
             stream.read_exact(&mut requests).await.unwrap();
             let answer = "HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n".repeat(100);
@@ -415,7 +416,7 @@ mod tests {
 
     #[tokio::test]
     async fn requests_without_a_connection_are_not_counted_as_sent() {
-        // The socket holds the port, but does not listen.
+        // Bind the port without listening, so that connections are refused.
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
         let load = load(socket.local_addr().unwrap());

@@ -1,7 +1,7 @@
-//! Measures overload: ten times as many requests as three servers can serve.
+//! Benchmarks overload: sends ten times as many requests as three servers can serve.
 //!
-//! Owns: the peak of each kind of request, the surge, and what followers and health checks show during it.
-//! Never: sends to servers that it did not start; lets a row go on after its time.
+//! For each kind of request, this module measures the peak rate, sends a surge of limited duration, and monitors
+//! followers and health checks during the surge. Load is sent only to servers that the benchmark started.
 
 use std::cell::Cell;
 use std::net::{IpAddr, SocketAddr};
@@ -27,46 +27,47 @@ use crate::procfs;
 use crate::rows::{self, RowSink};
 use crate::stopwatch::BenchStopwatch;
 
-/// Rate of the first step in the search for the peak, and the factor between two steps.
+/// Request rate of the first step in the search for the peak rate. Each further step multiplies the rate by `STEP`.
 const FIRST_RATE: f64 = 4_000.0;
 const STEP: f64 = 1.4;
 const STEPS_MAX: usize = 20;
-/// Duration of a step, and the part before the servers are measured.
+/// Duration of one load step, including `STEP_WARM_UP`.
 const STEP_TIME: Duration = Duration::from_secs(2);
 const STEP_WARM_UP: Duration = Duration::from_millis(500);
-/// Number of steps that measure the peak, both before and after the surge. The peak is their median: the best step of the
-/// search is partly luck, and the speed of a shared machine changes within a minute.
+/// Number of peak rate samples taken before the surge, and again after it. The median is reported, because the best
+/// step of the search is noisy and the speed of a shared machine changes within a minute.
 const PEAK_SAMPLES: usize = 3;
-/// Rate of these steps, relative to the most that the search has seen served.
+/// Request rate for the peak samples, as a multiple of the highest throughput seen in the search.
 const PEAK_EXCESS: f64 = 1.2;
-/// Numbers of connections at the peak, and in a surge of ten times the peak.
+/// Number of connections used to measure the peak rate.
 const PEAK_CONNECTIONS: u32 = 500;
 const SURGE_CONNECTIONS: u32 = 5_000;
 const SURGE_TIMES: f64 = 10.0;
 const SURGE_TIME: Duration = Duration::from_secs(30);
 const SURGE_RAMP: Duration = ANSWER_LIMIT;
-/// Time between two writes to a connection of the surge. With less, system calls keep one CPU from sending ten times the peak.
+/// Interval between writes to one connection during the surge. With a shorter interval, system call overhead would
+/// prevent one CPU from sending ten times the peak rate.
 const SURGE_PAUSE: Duration = Duration::from_millis(250);
-/// Half the peak is sent all the time: before the surge, during it, and for so long afterwards.
+/// Rate of the background load as a fraction of the peak rate. This load runs before, during and after the surge.
 const STEADY_SHARE: f64 = 0.5;
 const STEADY_CONNECTIONS: u32 = 100;
 const BEFORE: Duration = Duration::from_secs(4);
 const AFTER: Duration = Duration::from_secs(12);
-/// Number of sockets for DNS, in place of connections.
+/// Number of UDP sockets for DNS load, which replaces the connection counts above.
 const DNS_SOCKETS: u32 = 16;
 const SRV: u16 = 33;
-/// Number of instances that registrations change in turn.
+/// Number of instances that the registration requests cycle through.
 const INSTANCES: u64 = 2_000;
-/// Number of successive windows in which requests are served as before the surge, after which it counts as over.
+/// Number of consecutive windows with normal latency after which the servers count as recovered.
 const NORMAL_WINDOWS: usize = 4;
-/// Windows at the start of the steady load in which connections are opened.
+/// Number of initial windows that are excluded from the baseline, because connections are still being opened.
 const OPENING_WINDOWS: usize = 4;
 const POLL: Duration = Duration::from_millis(20);
 const HEALTHY_LIMIT: Duration = Duration::from_secs(20);
 const REPORT_EVERY: Duration = Duration::from_millis(500);
 const CHECKS: &str = "/v1/health/checks/overloaded?stale";
 
-/// Kind of request of a row.
+/// The kind of request that an overload benchmark sends.
 #[derive(Debug, Clone, Copy)]
 enum OverloadKind {
     Write,
@@ -86,7 +87,8 @@ impl OverloadKind {
     ];
 }
 
-/// Measures one kind of request after the other, each with new servers. `wanted`: see [`rows::is_wanted`].
+/// Benchmarks each kind of request on a new cluster. `wanted` selects the rows to run, as described in
+/// [`rows::is_wanted`].
 pub(crate) async fn overload(
     system: &BenchSystem,
     hosts: &[IpAddr],
@@ -108,15 +110,15 @@ pub(crate) async fn overload(
         };
         match measured.await {
             Ok(figures) => found(name.to_owned(), figures),
-            // The other kinds are measured all the same.
+            // Keep the error and continue with the remaining kinds of request.
             Err(error) => failed = Err(error.context(name)),
         }
     }
     failed
 }
 
-/// The load generator has a CPU of its own, and the servers have the others, for the peak as for the overload. So the
-/// generator can send ten times the peak without taking CPU time from the servers.
+/// CPU affinity sets that reserve one CPU for the load generator and the rest for the servers. The generator can then
+/// send ten times the peak rate without taking CPU time from the servers.
 struct CpuShares {
     all: CpuSet,
     servers: CpuSet,
@@ -142,7 +144,7 @@ impl CpuShares {
         })
     }
 
-    /// Moves this thread to these CPUs. Processes that it starts from now on inherit them.
+    /// Pins the current thread to `cpus`. Processes that the thread starts afterwards inherit the affinity.
     fn run_on(&self, cpus: &CpuSet) -> Result<()> {
         Ok(sched_setaffinity(None, cpus)?)
     }
@@ -200,7 +202,7 @@ async fn row(cluster: &BenchCluster, kind: OverloadKind) -> Result<RowFigures> {
         .await
 }
 
-/// Requests of one kind to the leader.
+/// Generates one kind of request and sends it to the leader.
 struct OverloadTraffic {
     target: SocketAddr,
     requests: RequestTemplate,
@@ -261,7 +263,7 @@ impl OverloadTraffic {
         }
     }
 
-    /// Starts to send. The task ends when all requests have a response or have failed.
+    /// Spawns a task that sends the load. The task ends when every request has been answered or has failed.
     fn start(&self, load: OpenLoad) -> (Rc<OpenTally>, tokio::task::JoinHandle<()>) {
         let tally = Rc::new(OpenTally::default());
         let requests = self.requests.clone();
@@ -275,15 +277,15 @@ impl OverloadTraffic {
         (tally, task)
     }
 
-    /// Number of requests that are served per second while this many are sent.
+    /// Sends `rate` requests per second for one step, and returns the number served per second.
     async fn step(&self, rate: f64) -> f64 {
         let (tally, task) = self.start(self.load(rate, PEAK_CONNECTIONS, STEP_TIME));
-        // An error would mean that the task panicked, which the rate shows.
+        // Ignore a panic of the task, which shows up as a low rate.
         let _ = task.await;
         tally.served_per_second(STEP_WARM_UP, STEP_TIME)
     }
 
-    /// A rate of requests that is a little more than the servers can serve, so that they are never idle.
+    /// Finds a request rate slightly above the servers' capacity, so that the servers are never idle.
     async fn saturating_rate(&self) -> f64 {
         let mut rate = FIRST_RATE;
         let mut best = 0.0_f64;
@@ -306,7 +308,7 @@ impl OverloadTraffic {
         samples
     }
 
-    /// Returns the number of requests served per second during the surge, and its other figures.
+    /// Sends the surge. Returns the number of requests served per second during the surge, and the remaining metrics.
     async fn surge(&self, peak: f64) -> Result<(f64, RowFigures)> {
         let steady = self.load(
             STEADY_SHARE * peak,
@@ -354,13 +356,13 @@ impl OverloadTraffic {
     }
 }
 
-/// The key of a request. Successive keys are cheaper to write together, which would help only the peak: in a surge, most
-/// requests between two served ones have failed.
+/// Returns a non-sequential key for a request. Sequential keys are cheaper to write in one batch, which would favour
+/// the peak measurement: in a surge most requests fail, so the served keys are not sequential.
 fn scattered_key(number: u64) -> String {
     rows::key(number.wrapping_mul(7_919))
 }
 
-/// Requests with numbers, which no two of them share.
+/// Returns a template that builds each request from a unique sequence number.
 fn numbered(make: impl Fn(u64, &mut Vec<u8>) + 'static) -> RequestTemplate {
     let next = Cell::new(0);
     RequestTemplate::Http(Rc::new(move |out| {
@@ -370,7 +372,7 @@ fn numbered(make: impl Fn(u64, &mut Vec<u8>) + 'static) -> RequestTemplate {
     }))
 }
 
-/// The same `count` requests again and again. They are made in advance, which leaves more CPU time for sending.
+/// Returns a template that cycles through `count` prebuilt requests, which leaves more CPU time for sending.
 fn repeated(count: u64, make: impl Fn(u64, &mut Vec<u8>)) -> RequestTemplate {
     let requests = (0..count).map(|number| {
         let mut request = Vec::new();
@@ -385,12 +387,14 @@ fn repeated(count: u64, make: impl Fn(u64, &mut Vec<u8>)) -> RequestTemplate {
     }))
 }
 
-/// Time from the end of the surge until the steady load is served as before: 95 % of the requests within twice the former
-/// 99th percentile. `None`: that did not happen. `from`, `to`: windows in which the surge began and ended.
+/// Returns the time from the end of the surge until the background load recovers, or `None` if it never does.
+///
+/// The load has recovered when 95 % of the requests complete within twice the p99 latency from before the surge. `from`
+/// and `to` are the windows in which the surge began and ended.
 fn recovery(windows: &[LoadWindow], from: usize, to: usize) -> Option<Duration> {
     let before = windows.get(OPENING_WINDOWS..from)?;
     let mut micros: Vec<u32> = before.iter().flat_map(|w| w.micros.clone()).collect();
-    // Times of less than that may double without meaning.
+    // Use a limit of at least 20 ms, because shorter latencies can double through noise alone.
     let limit = (2.0 * percentile(&mut micros, 0.99)).max(20_000.0);
     let is_normal = |window: &LoadWindow| {
         let micros = window.micros.iter();
@@ -402,7 +406,7 @@ fn recovery(windows: &[LoadWindow], from: usize, to: usize) -> Option<Duration> 
     Some(WINDOW * u32::try_from(first).ok()?)
 }
 
-/// What the followers show.
+/// Health check and leader contact statistics that are observed during the surge.
 #[derive(Default)]
 struct HealthBoard {
     over: Cell<bool>,
@@ -410,15 +414,15 @@ struct HealthBoard {
     contact_max_ms: Cell<u64>,
     /// Number of polls that did not show both checks as passing.
     unhealthy: Cell<u64>,
-    /// Number of those polls that showed an expired TTL, and of those without a response.
+    /// Number of unhealthy polls that showed an expired TTL.
     ttl_expired: Cell<u64>,
     unanswered: Cell<u64>,
-    /// Longest time between two accepted reports of the TTL check.
+    /// Longest interval between two accepted updates of the TTL check.
     report_gap: Cell<Duration>,
 }
 
-/// Registers a service with a TTL check and an HTTP check at the leader. Two tasks then watch them at the followers, and
-/// another one reports the status of the TTL check, until the board's `over` is set.
+/// Registers a service with a TTL check and an HTTP check at the leader. Spawns a task that updates the TTL check, and
+/// a task per follower that polls both checks. The tasks run until `over` is set on the returned board.
 async fn watch_health(cluster: &BenchCluster, leader: usize) -> Result<Rc<HealthBoard>> {
     let application = BenchApplication::start(1, ApplicationProtocol::Http)?;
     let body = format!(
@@ -486,8 +490,8 @@ async fn watch_follower(target: SocketAddr, board: Rc<HealthBoard>) {
     .await;
 }
 
-/// Repeats a request until the board's `over` is set. `seen` receives the connection with each response, or `None` if
-/// there was none within [`ANSWER_LIMIT`].
+/// Repeats a request until `board.over` is set. Calls `seen` with the connection after each successful response, or
+/// with `None` after a failure or a timeout of [`ANSWER_LIMIT`].
 async fn repeat(
     target: SocketAddr,
     request: &[u8],
@@ -527,11 +531,11 @@ mod tests {
     }
 
     #[test]
-    fn the_surge_is_over_when_requests_are_served_as_before() {
+    fn recovery_requires_consecutive_windows_with_normal_latency() {
         let normal = || window(100, 30_000);
         let mut windows: Vec<_> = (0..8).map(|_| normal()).collect();
         windows.extend((0..4).map(|_| window(100, 900_000)));
-        // Fast, but most requests failed.
+        // A window with low latency in which most requests failed.
         let mut failed = normal();
         failed.micros.truncate(10);
         windows.extend([failed, normal(), normal(), window(100, 61_000)]);

@@ -1,7 +1,7 @@
-//! Starts requests at exact times.
+//! Starts requests at precise times.
 //!
-//! Never: uses the timers of tokio, which fire up to a millisecond late. That is several times what a proxy adds to a
-//! request, and would hide it.
+//! This module avoids tokio's timers, which fire up to a millisecond late. That error is several times the latency that
+//! a proxy adds, and would hide it.
 
 use std::io;
 use std::time::Duration;
@@ -18,7 +18,7 @@ pub(crate) struct Pacer {
 }
 
 impl Pacer {
-    /// `first`: time until the first tick.
+    /// Starts a pacer whose first tick is due after `first`.
     pub(crate) fn start(first: Duration, every: Duration) -> io::Result<Self> {
         let (ticks, due) = mpsc::unbounded_channel();
         let clock = BenchStopwatch::start();
@@ -26,7 +26,7 @@ impl Pacer {
             let mut next = first;
             loop {
                 std::thread::sleep(next.saturating_sub(clock.elapsed()));
-                // The receiver was dropped.
+                // Stop the thread once the receiver has been dropped.
                 if ticks.send(next).is_err() {
                     return;
                 }
@@ -39,16 +39,17 @@ impl Pacer {
         Ok(Self { due, clock })
     }
 
-    /// Waits for the next tick, unless it is overdue. Returns when it was due, for [`Pacer::since`].
+    /// Waits for the next tick, or returns immediately if it is overdue. Returns the tick's scheduled time, for use
+    /// with [`Pacer::since`].
     pub(crate) async fn tick(&mut self) -> io::Result<Duration> {
-        // The thread lives as long as this receiver.
+        // The channel stays open, because the sending thread runs until this receiver is dropped.
         self.due
             .recv()
             .await
             .ok_or(io::ErrorKind::BrokenPipe.into())
     }
 
-    /// Time since a tick was due.
+    /// Returns the time elapsed since the scheduled time `due`.
     pub(crate) fn since(&self, due: Duration) -> Duration {
         self.clock.elapsed().saturating_sub(due)
     }

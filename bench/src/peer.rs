@@ -1,6 +1,4 @@
-//! The systems that are compared, and their APIs.
-//!
-//! Owns: requests in each system's format. Never: starts a process (see `cluster`).
+//! The systems under comparison, and request builders for their APIs. The `cluster` module starts their processes.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -43,7 +41,7 @@ impl SystemKind {
         }
     }
 
-    /// Whether the system has Consul's catalog API: weft and Consul do.
+    /// Returns whether the system implements Consul's catalog API, as weft and Consul do.
     pub(crate) fn has_catalog(self) -> bool {
         self != Self::Etcd
     }
@@ -69,7 +67,7 @@ impl SystemKind {
         }
     }
 
-    /// Builds a request that reads a key. etcd has only two modes: its default is the consistent one.
+    /// Builds a request that reads a key. etcd has only two modes, and its default mode is consistent.
     pub(crate) fn get(self, out: &mut Vec<u8>, key: &str, mode: ReadMode) {
         match self {
             Self::Etcd => {
@@ -93,7 +91,7 @@ impl SystemKind {
 
     /// Whether the response to [`SystemKind::get`] contains the value. The status is not enough: etcd returns 200 for a
     /// missing key.
-    pub(crate) fn carries(self, status: u16, body: &[u8], value: &str) -> bool {
+    pub(crate) fn contains_value(self, status: u16, body: &[u8], value: &str) -> bool {
         let encoded = STANDARD.encode(value);
         status == 200 && body.windows(encoded.len()).any(|w| w == encoded.as_bytes())
     }

@@ -32,12 +32,12 @@ pub(crate) fn cpu(pid: u32) -> Result<Duration> {
 /// Source: Linux, Documentation/scheduler/sched-stats.rst, `/proc/PID/schedstat`.
 pub(crate) struct ThreadTimes {
     pids: Vec<u32>,
-    /// By the directory of the thread.
+    /// CPU time of each thread, keyed by the thread's directory in `/proc`.
     used: HashMap<PathBuf, Duration>,
 }
 
 impl ThreadTimes {
-    /// The times of all threads that these processes have now.
+    /// Reads the current CPU time of every thread of these processes.
     pub(crate) fn of(pids: &[u32]) -> Result<Self> {
         let mut used = HashMap::new();
         for pid in pids {
@@ -55,7 +55,7 @@ impl ThreadTimes {
         Ok(Self { pids, used })
     }
 
-    /// CPU time that the processes have used since, without that of threads that have ended.
+    /// Returns the CPU time that the processes have used since this reading, excluding threads that have exited.
     pub(crate) fn used_since(&self) -> Result<Duration> {
         let now = Self::of(&self.pids)?.used;
         let since = now.into_iter().map(|(thread, used)| {
@@ -70,7 +70,7 @@ pub(crate) fn cpu_sum(pids: &[u32]) -> Result<Duration> {
     pids.iter().map(|pid| cpu(*pid)).sum()
 }
 
-/// A process, its children, and theirs.
+/// Returns `pid` and the PIDs of all its descendants.
 pub(crate) fn with_descendants(pid: u32) -> Result<Vec<u32>> {
     let mut children = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"))?;
     for thread in std::fs::read_dir(format!("/proc/{pid}/task"))? {
@@ -123,14 +123,14 @@ pub(crate) fn memory_sum(pids: &[u32]) -> Result<ProcessMemory> {
     Ok(sum)
 }
 
-/// Bytes that the process has caused to be written to disk. A page counts each time that it becomes dirty.
+/// Returns the number of bytes that the process has written to disk. A page is counted each time it becomes dirty.
 pub(crate) fn written_bytes(pid: u32) -> Result<u64> {
     let file = format!("/proc/{pid}/io");
     let io = std::fs::read_to_string(&file).context(file)?;
     field(&io, "write_bytes:").context("/proc/PID/io has no write_bytes")
 }
 
-/// Largest resident memory of the process since its start, in KiB.
+/// Returns the peak resident memory of the process, in KiB.
 pub(crate) fn peak_rss_kib(pid: u32) -> Result<u64> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status"))
         .with_context(|| format!("process {pid} is gone"))?;
@@ -151,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fields_are_found() {
+    fn stat_and_status_fields_are_parsed() {
         let stat = "42 (a (b) c) S 1 42 42 0 -1 4194560 100 0 0 0 150 50 0 0 20 0 5 0 100 0 0";
         assert_eq!(cpu_of(stat, 100), Some(Duration::from_secs(2)));
         assert_eq!(cpu_of("nonsense", 100), None);
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn this_process_can_be_read() {
+    fn memory_and_cpu_of_current_process_are_readable() {
         let pid = std::process::id();
         let used = memory(pid).unwrap();
         assert!((1..used.rss_kib).contains(&used.anon_kib));

@@ -1,6 +1,5 @@
-//! Writes the results: a table on standard output, and a JSON file with all samples.
-//!
-//! Owns: the figures that a row shows, and the ratio to the reference system. Never: measures, or omits a failed row.
+//! Formats the results as a Markdown table with ratios to a reference system, and as a JSON file with all samples.
+//! Failed benchmarks are always listed.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -15,18 +14,18 @@ use crate::{fleet, members, scale};
 /// A complete run: its environment and all results.
 #[derive(Debug)]
 pub(crate) struct BenchmarkRun {
-    /// UTC, in the format `2026-11-23T09:06:20Z`.
+    /// Start time of the run in UTC, in the format `2026-11-23T09:06:20Z`.
     pub(crate) date: String,
     pub(crate) commit: String,
     pub(crate) command: String,
     pub(crate) machine: String,
     pub(crate) rounds: usize,
     pub(crate) samples: Vec<RowSample>,
-    /// Rows that could not be measured: row, system and error.
+    /// Benchmarks that failed, as (row name, system, error message).
     pub(crate) failures: Vec<(String, &'static str, String)>,
 }
 
-/// Columns: heading, name of the figure, number of decimals.
+/// Reported metrics, as (heading, metric name, number of decimals).
 const COLUMNS: [(&str, &str, usize); 81] = [
     ("rate/s", "rate_per_s", 0),
     ("p50 µs", "p50_us", 0),
@@ -111,7 +110,7 @@ const COLUMNS: [(&str, &str, usize); 81] = [
     ("mesh agent disk bytes", "mesh_agent_disk_bytes", 0),
 ];
 
-/// Figures that are compared: label, name of the figure, and whether smaller is better.
+/// Metrics that are compared between systems, as (label, metric name, whether lower is better).
 const RATIOS: [(&str, &str, bool); 21] = [
     ("CPU", "cpu_us_per_op", true),
     ("rate", "rate_per_s", false),
@@ -231,7 +230,7 @@ impl BenchmarkRun {
         parts.join(", ")
     }
 
-    /// Exponents of the growth with the size. Those above their limit are in bold type.
+    /// Formats the growth exponents of a row. Exponents above their limit are bold.
     fn exponents(&self, row: &str, system: &str, limits: &[scale::GrowthLimit]) -> String {
         let mut parts = Vec::new();
         for growth in limits {
@@ -286,15 +285,16 @@ impl BenchmarkRun {
         parts.join(", ")
     }
 
-    /// The p99 of each round as a multiple of the peer's. It varies too much for a median to describe it.
+    /// Formats the ratio of the p99 latency of `system` to that of `peer` for each round. The ratio varies too much to
+    /// be summarized by a median.
     fn p99_by_round(&self, row: &str, system: &str, peer: &str) -> Option<String> {
         let ratios = ratios_by_round(&self.samples, row, system, peer, "p99_us");
         let ratios: Vec<_> = ratios.iter().map(|ratio| format!("{ratio:.2}")).collect();
         (!ratios.is_empty()).then(|| format!("p99 {} of its p99", ratios.join(" / ")))
     }
 
-    /// The CPU time of weft as a multiple of the earlier build's, and that of another configuration as a multiple of
-    /// weft's.
+    /// Formats the CPU time relative to a baseline. weft is compared with its earlier build, and alternative
+    /// configurations are compared with weft's default configuration.
     fn cpu_beside_weft(&self, row: &str, system: &str) -> Option<String> {
         let (other, label) = match system {
             "weft" => (EARLIER, "the earlier build's"),
@@ -383,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn a_section_has_medians_and_ratios() {
+    fn markdown_report_shows_medians_and_ratios() {
         let samples = vec![
             sample("consul", 1, 260.0),
             sample("weft", 1, 100.0),
@@ -408,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn an_earlier_build_is_compared_round_by_round() {
+    fn earlier_build_is_compared_within_each_round() {
         let samples = vec![
             sample("weft", 1, 90.0),
             sample(EARLIER, 1, 100.0),
@@ -426,7 +426,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fixed_rate_shows_the_p99_of_each_round() {
+    fn fixed_rate_benchmark_reports_p99_ratio_per_round() {
         let samples = [
             ("weft", 1, 400.0),
             ("envoy", 1, 1e3),
@@ -444,7 +444,7 @@ mod tests {
     }
 
     #[test]
-    fn growth_above_its_limit_is_marked() {
+    fn growth_exponent_above_limit_is_shown_in_bold() {
         let sample = RowSample {
             row: scale::EXPONENTS.into(),
             system: "weft",
@@ -459,7 +459,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_grouped() {
+    fn numbers_are_formatted_with_thousands_separators() {
         for (value, digits, want) in [
             (1234567.0, 0, "1,234,567"),
             (999.94, 1, "999.9"),

@@ -1,5 +1,5 @@
-//! Rows measured on a running cluster: writes, reads, health, DNS and idle cost; and the disk's fsync rate as a
-//! reference.
+//! Benchmarks for a running cluster: writes, reads, health queries, DNS and idle cost. Also measures the disk's fsync
+//! rate as a baseline.
 
 use std::fs::File;
 use std::io::{Seek, SeekFrom, Write};
@@ -18,27 +18,28 @@ use crate::procfs;
 use crate::stopwatch::BenchStopwatch;
 use crate::turns;
 
-/// Number of keys that the rows write and read.
+/// Number of keys that the KV benchmarks write and read.
 pub(crate) const KEYS: u64 = 10_000;
 const VALUE_BYTES: usize = 128;
-/// Pause before the idle row, and duration of its measurement.
+/// Delay before the idle cost is measured.
 const SETTLE: Duration = Duration::from_secs(3);
 const IDLE_WATCH: Duration = Duration::from_secs(5);
 /// DNS record types.
 const A: u16 = 1;
 const SRV: u16 = 33;
 
-/// Receives the name and figures of each finished row.
+/// Callback that receives the name and metrics of each finished benchmark.
 pub(crate) type RowSink<'f> = &'f mut dyn FnMut(String, RowFigures);
 
-/// Whether to measure a row, by its name after the first dot. `wanted`: prefixes of such names; empty for all.
+/// Returns whether a benchmark is selected. `name` is the part of its name after the first dot. `wanted` lists prefixes
+/// of such names, and an empty list selects all benchmarks.
 pub(crate) fn is_wanted(name: &str, wanted: &[String]) -> bool {
     wanted.is_empty() || wanted.iter().any(|prefix| name.starts_with(prefix))
 }
 
-/// A value of 128 bytes that is different for each number, because writing the same value again would change nothing.
+/// Returns a 128-byte value that is unique to `number`. Rewriting an identical value would be a no-op.
 pub(crate) fn value(number: u64) -> String {
-    // `format!` would pad character by character, which is too slow for the overload rows.
+    // Pad manually: `format!` pads one character at a time, which is too slow for the overload benchmarks.
     let digits = number.to_string();
     "0".repeat(VALUE_BYTES - digits.len()) + &digits
 }
@@ -47,7 +48,7 @@ pub(crate) fn key(number: u64) -> String {
     format!("bench/{:05}", number % KEYS)
 }
 
-/// Memory and CPU usage of idle servers.
+/// Measures the memory and CPU usage of idle servers.
 pub(crate) async fn idle(cluster: &BenchCluster, found: RowSink<'_>) -> Result<()> {
     turns::wait_together(SETTLE).await;
     let pids = cluster.pids();
@@ -75,7 +76,7 @@ pub(crate) async fn idle(cluster: &BenchCluster, found: RowSink<'_>) -> Result<(
     Ok(())
 }
 
-/// Writes to the leader over 1, 64 and 256 connections.
+/// Benchmarks writes to the leader over 1, 64 and 256 connections.
 pub(crate) async fn kv(cluster: &BenchCluster, time: Duration, found: RowSink<'_>) -> Result<()> {
     let kind = cluster.kind;
     let leader = leader(cluster).await?;
@@ -97,7 +98,8 @@ pub(crate) async fn kv(cluster: &BenchCluster, time: Duration, found: RowSink<'_
     Ok(())
 }
 
-/// Reads over 64 connections in every consistency mode, from the leader and a follower; and over one connection.
+/// Benchmarks reads over 64 connections in every consistency mode, from the leader and from a follower. Also benchmarks
+/// default reads over a single connection.
 pub(crate) async fn get(cluster: &BenchCluster, time: Duration, found: RowSink<'_>) -> Result<()> {
     let kind = cluster.kind;
     let leader = leader(cluster).await?;
@@ -127,7 +129,8 @@ pub(crate) async fn get(cluster: &BenchCluster, time: Duration, found: RowSink<'
     Ok(())
 }
 
-/// Default reads over one connection, where weft's leader answers alone during its lease, as Consul's does.
+/// Benchmarks default reads over one connection with lease reads enabled. The leader then answers without contacting
+/// the followers, as Consul's leader does.
 pub(crate) async fn lease_reads(
     cluster: &BenchCluster,
     time: Duration,
@@ -158,7 +161,7 @@ async fn read_one_by_one(
     .await
 }
 
-/// Writes the keys `bench/00000` up to `count` once each, over `connections` connections, as fast as possible.
+/// Writes `count` keys, starting at `bench/00000`, as fast as possible over `connections` connections.
 pub(crate) async fn fill(
     cluster: &BenchCluster,
     server: usize,
@@ -220,7 +223,7 @@ pub(crate) async fn health(
     Ok(())
 }
 
-/// A and SRV queries for a service with 10 instances to the leader, 32 at a time.
+/// Benchmarks A and SRV queries to the leader for a service with 10 instances, with 32 queries in flight.
 pub(crate) async fn dns(cluster: &BenchCluster, time: Duration, found: RowSink<'_>) -> Result<()> {
     let leader = leader(cluster).await?;
     register(cluster, leader, 10).await?;
@@ -249,7 +252,7 @@ pub(crate) async fn register(
     Ok(())
 }
 
-/// Changes one instance of the service `svcN`: the output of its check.
+/// Changes the check output of one instance of the service `svcN`.
 pub(crate) async fn touch(
     cluster: &BenchCluster,
     server: usize,
@@ -299,8 +302,8 @@ pub(crate) async fn leader(cluster: &BenchCluster) -> Result<usize> {
         .context("no leader all servers agree on")
 }
 
-/// The reference for all write rows: three concurrent writers, each with 4 KiB and an fdatasync at a time, into an
-/// existing file.
+/// Measures the disk as a baseline for the write benchmarks. Three concurrent writers each repeat a 4 KiB write and an
+/// fdatasync on a preallocated file.
 pub(crate) fn fsync(data: &Path, time: Duration) -> Result<RowFigures> {
     let writers: Vec<_> = (0..3)
         .map(|_| {

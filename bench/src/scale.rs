@@ -1,6 +1,7 @@
-//! Measures how the cost of the servers grows with the catalog: the same work with 1,000, 10,000 and 100,000 instances.
+//! Measures how the servers' resource usage grows with the catalog, by running the same workload with 1,000, 10,000 and
+//! 100,000 instances.
 //!
-//! Owns: the sizes, and the exponent of each figure over them. Never: compares with another system.
+//! Reports a growth exponent for each metric. Only weft is measured.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -19,29 +20,29 @@ use crate::rows::{self, RowSink};
 use crate::stopwatch::BenchStopwatch;
 use crate::watch;
 
-/// Numbers of instances, each with the number of times that they are loaded into new servers. A single load of the
-/// smallest takes 0.2 s, and its noise would decide the exponent.
+/// Catalog sizes, as (number of instances, number of load repetitions). Loading the smallest catalog takes only 0.2 s,
+/// so the noise of a single run would dominate the exponent.
 const SIZES: [(u32, u32); 3] = [(1_000, 7), (10_000, 3), (100_000, 1)];
 /// Number of watchers of the service that changes.
 const WATCHERS: usize = 100;
-/// Number of instances that registrations change in turn, at every size.
+/// Number of instances that the registration requests cycle through, at every catalog size.
 const CHANGED: u64 = 1_000;
-/// Pause before the idle measurement, and its duration.
+/// Delay before the idle cost is measured.
 const SETTLE: Duration = Duration::from_secs(5);
 const IDLE_WATCH: Duration = Duration::from_secs(10);
 
-/// Name of the row with the exponents.
+/// Name of the result row that reports the growth exponents.
 pub(crate) const EXPONENTS: &str = "scale.exponents";
 
-/// A figure that may grow with the size at most with this exponent: 1 means in proportion, 0 not at all.
+/// The maximum exponent with which a metric may grow with the cluster size. 1 means linear, and 0 means constant.
 pub(crate) struct GrowthLimit {
     pub(crate) figure: &'static str,
     pub(crate) heading: &'static str,
     pub(crate) exponent_max: f64,
 }
 
-/// Limits of all figures. Totals may grow in proportion, and the cost of one operation not at all; both have a margin
-/// for the noise of the measurement.
+/// Growth limits of the metrics. Totals may grow linearly, and the cost per operation must stay constant. Both limits
+/// include a margin for noise.
 pub(crate) const GROWTH: [GrowthLimit; 11] = [
     total("rss_mib", "RSS"),
     total("rss_grown_mib", "RSS grown"),
@@ -72,7 +73,7 @@ const fn constant(figure: &'static str, heading: &'static str) -> GrowthLimit {
     }
 }
 
-/// Measures each size with new servers.
+/// Measures each catalog size on a new cluster.
 pub(crate) async fn scale(
     system: &BenchSystem,
     hosts: &[IpAddr],
@@ -103,7 +104,7 @@ pub(crate) async fn scale(
     Ok(())
 }
 
-/// The exponent of each figure in `limits` that is positive at all sizes.
+/// Returns the growth exponent of each metric in `limits` that is positive at all sizes.
 pub(crate) fn exponents(sizes: &[(f64, RowFigures)], limits: &[GrowthLimit]) -> RowFigures {
     let mut exponents = RowFigures::new();
     for &GrowthLimit { figure, .. } in limits {
@@ -119,7 +120,7 @@ pub(crate) fn exponents(sizes: &[(f64, RowFigures)], limits: &[GrowthLimit]) -> 
     exponents
 }
 
-/// Slope of the line with the smallest squares of distances.
+/// Returns the slope of the least-squares line through `points`.
 fn slope(points: &[(f64, f64)]) -> f64 {
     #[expect(clippy::cast_precision_loss, reason = "a few points")]
     let count = points.len() as f64;
@@ -154,7 +155,7 @@ async fn one(cluster: &mut BenchCluster, instances: u32, time: Duration) -> Resu
     figures.insert("read_cpu_us", read["cpu_us_per_op"]);
     figures.insert("registration_cpu_us", registered["cpu_us_per_op"]);
 
-    // No registration above has set one of these ports.
+    // Choose ports that the registrations above did not leave in place, so that each request is a real change.
     let change = |number: u32| catalog::instance(0, CHANGED / 2 + u64::from(number));
     let cost = watch::cost_of_change(cluster, path, WATCHERS, change).await?;
     figures.insert("change_cpu_us", cost.cpu.as_secs_f64() * 1e6);
@@ -169,7 +170,7 @@ async fn one(cluster: &mut BenchCluster, instances: u32, time: Duration) -> Resu
     Ok(figures)
 }
 
-/// CPU usage of a server without requests, in percent of a CPU.
+/// Returns the average CPU usage of an idle server, in percent of one CPU.
 async fn idle(cluster: &BenchCluster) -> Result<f64> {
     tokio::time::sleep(SETTLE).await;
     let pids = cluster.pids();
@@ -181,7 +182,8 @@ async fn idle(cluster: &BenchCluster) -> Result<f64> {
     Ok(100.0 * used.as_secs_f64() / clock.elapsed().as_secs_f64() / servers)
 }
 
-/// Kills a server and starts it again. Returns the time until it has answered with the last service.
+/// Kills and restarts a server. Returns the time until a stale read returns all instances of the last registered
+/// service.
 async fn restart(cluster: &mut BenchCluster, server: usize, instances: u32) -> Result<Duration> {
     cluster.kill(server);
     let clock = BenchStopwatch::start();
@@ -209,7 +211,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_slope_is_the_exponent() {
+    fn log_log_slope_equals_power_law_exponent() {
         for exponent in [0.0, 0.5, 1.0, 2.0] {
             let points = SIZES.map(|(size, _)| f64::from(size));
             let points = points.map(|size| (size.ln(), (3.0 * size.powf(exponent)).ln()));

@@ -1,8 +1,8 @@
-//! Thousands of gossip members in this process, each with a loopback address of its own.
+//! Simulates thousands of gossip members in this process, each with its own loopback address.
 //!
-//! Real members would each keep a list of all others, and 10,000 such lists do not fit in one machine's memory. These keep
-//! nothing: a new membership core answers each datagram. Only the first member has the list, for those that join through it.
-//! Never: probes a member, or passes an update on.
+//! Real members would each store the full member list, and 10,000 such lists do not fit in one machine's memory.
+//! Simulated members are therefore stateless: a new `GossipCore` handles each datagram. Only the first member stores
+//! the list, for real members that join through it. Simulated members neither probe other members nor relay updates.
 
 use std::cell::RefCell;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -27,12 +27,12 @@ const START: Duration = Duration::ZERO;
 /// Simulated members, numbered from 0. They run until the current `LocalSet` is dropped.
 pub(crate) struct SimulatedPool {
     count: u16,
-    /// The state with which the first real member has joined.
+    /// The state that the first real member sent when it joined.
     real_member: Rc<RefCell<Option<Vec<u8>>>>,
 }
 
 impl SimulatedPool {
-    /// Starts `count` members. Real ones join at `address(0)`.
+    /// Starts `count` simulated members. Real members join through `address(0)`.
     pub(crate) async fn start(count: u16) -> Result<Self> {
         let mut first = core(0)?;
         listen(0).await?;
@@ -58,7 +58,7 @@ impl SimulatedPool {
         self.count
     }
 
-    /// Starts one more member, whose gossip reaches the first real member.
+    /// Starts one more simulated member, and announces it to the first real member by gossip.
     pub(crate) async fn add_member(&mut self) -> Result<()> {
         let socket = listen(self.count).await?;
         let mut core = core(self.count)?;
@@ -73,7 +73,7 @@ impl SimulatedPool {
     }
 }
 
-/// The names are sorted as the numbers are.
+/// Returns the name of a member. The number is zero-padded, so that names sort in numeric order.
 pub(crate) fn name(number: u16) -> String {
     format!("simulated-{number:05}")
 }
@@ -83,9 +83,9 @@ pub(crate) fn address(number: u16) -> SocketAddr {
     SocketAddr::from((Ipv4Addr::new(127, 43, high, low), 8301))
 }
 
-/// A member with the tags of a client agent, which knows no other member.
+/// Creates the gossip state of a member, with the tags of a client agent and an empty member list.
 fn core(number: u16) -> Result<GossipCore> {
-    // Real ids are in another order than the names, which makes lookups slower.
+    // Hash the number so that IDs sort differently from names, as real IDs do. This makes lookups slower.
     let bits = BuildHasherDefault::<DefaultHasher>::default().hash_one(number);
     let id = uuid_from_random_bits(u128::from(bits) << 64 | u128::from(number));
     let mut config = GossipCoreConfig::new(&name(number), &id, DATACENTER, address(number));

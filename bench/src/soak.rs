@@ -1,8 +1,7 @@
-//! Long-running write test: full write rate for minutes, through snapshots and log compaction. The client records every
-//! acknowledged write.
+//! Soak test that writes at full rate for minutes, across snapshots and log compaction.
 //!
-//! Owns: the record of acknowledged writes, and reading them back from every server.
-//! Never: counts a write without a response as failed; its outcome is unknown.
+//! The client records every acknowledged write, and finally reads the keys back from every server. A write without a
+//! response counts as unknown rather than failed.
 
 use std::cell::{Cell, RefCell};
 use std::net::{IpAddr, SocketAddr};
@@ -23,7 +22,7 @@ use crate::rows::{RowSink, value};
 use crate::stopwatch::BenchStopwatch;
 
 const CONNECTIONS: usize = 64;
-/// Enough keys that two writes of the same key are never in flight at once.
+/// Number of keys. It is large enough that two writes to the same key are never in flight at once.
 const KEYS: u64 = 50_000;
 /// Number of keys that one request reads back.
 const PAGE: u64 = 1_000;
@@ -36,16 +35,16 @@ const PAUSE: Duration = Duration::from_millis(20);
 struct WriteOracle {
     next: Cell<u64>,
     over: Cell<bool>,
-    /// Number of the last acknowledged write of each key; 0 if there is none.
+    /// Sequence number of the last acknowledged write to each key, or 0 if there is none.
     acknowledged: RefCell<Vec<u64>>,
     done: Cell<u64>,
     unknown: Cell<u64>,
 }
 
-/// Writes to three servers for `time` and then reads everything back.
+/// Writes to a three-server cluster for `time`, and then reads every key back.
 ///
 /// # Errors
-/// A server ended, or the cluster was not ready afterwards.
+/// Fails if a server exits, or if the cluster is not ready afterwards.
 pub(crate) async fn soak(
     system: &BenchSystem,
     hosts: &[IpAddr],
@@ -154,7 +153,7 @@ fn key(slot: u64) -> String {
     format!("soak/{:03}/{:03}", slot / PAGE, slot % PAGE)
 }
 
-/// Number of keys that are missing on a server, or have an older value than the last acknowledged one.
+/// Counts the keys that are missing on a server or are older than their last acknowledged write.
 async fn lost(cluster: &BenchCluster, servers: usize, oracle: &WriteOracle) -> Result<u64> {
     let acknowledged = oracle.acknowledged.take();
     let mut lost = 0;
@@ -193,7 +192,7 @@ async fn lost(cluster: &BenchCluster, servers: usize, oracle: &WriteOracle) -> R
     Ok(lost)
 }
 
-/// Key and write number of each entry in a KV response.
+/// Returns the key and the write sequence number of each entry in a KV response.
 fn numbers(body: &[u8]) -> Result<Vec<(String, u64)>> {
     let entries: Vec<Value> = serde_json::from_slice(body).context("a KV answer")?;
     let number = |entry: &Value| {
@@ -207,7 +206,7 @@ fn numbers(body: &[u8]) -> Result<Vec<(String, u64)>> {
         .collect()
 }
 
-/// Removes chunk sizes from a body. Our JSON arrays begin with `[`, which a chunk size never does.
+/// Decodes a chunked body. A body that starts with `[` is already a plain JSON array, and is returned unchanged.
 fn dechunked(body: &[u8]) -> Vec<u8> {
     if body.first() == Some(&b'[') {
         return body.to_vec();
@@ -228,7 +227,7 @@ fn dechunked(body: &[u8]) -> Vec<u8> {
     whole
 }
 
-/// Number of snapshots of the server that wrote the fewest.
+/// Returns the lowest number of snapshots that any server has built.
 async fn snapshots(cluster: &BenchCluster, servers: usize) -> Result<f64> {
     let mut fewest = f64::INFINITY;
     for server in 0..servers {
@@ -263,13 +262,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_in_chunks_is_put_together() {
+    fn chunked_response_body_is_reassembled() {
         assert_eq!(dechunked(b"3\r\n[1,\r\n2\r\n2]\r\n0\r\n\r\n"), b"[1,2]");
         assert_eq!(dechunked(b"[1]"), b"[1]");
     }
 
     #[test]
-    fn the_oracle_keeps_the_newest() {
+    fn oracle_keeps_newest_acknowledged_write_per_key() {
         let oracle = WriteOracle {
             acknowledged: RefCell::new(vec![0; usize::try_from(KEYS).unwrap()]),
             ..WriteOracle::default()

@@ -1,6 +1,5 @@
-//! Compares a server with programs that have one job: NSD with the same records, and nginx with the same bodies in files.
-//!
-//! Owns: those two programs and their files.
+//! Compares a weft server with single-purpose servers: NSD serving the same DNS records, and nginx serving the same
+//! response bodies from files.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
@@ -27,10 +26,10 @@ const READS: [(&str, &str); 2] = [
     ("health", "/v1/health/service/svc3"),
 ];
 
-/// Receives the system, name and figures of each finished row.
+/// Callback that receives the system, name and metrics of each finished benchmark.
 type SystemRowSink<'f> = &'f mut dyn FnMut(&'static str, String, RowFigures);
 
-/// NSD has child processes, which SIGKILL would leave running.
+/// An NSD process that is stopped with SIGTERM when dropped, because SIGKILL would leave its children running.
 struct NsdProcess(Process);
 
 impl Drop for NsdProcess {
@@ -41,7 +40,7 @@ impl Drop for NsdProcess {
     }
 }
 
-/// Only the CPU time of the server that answers counts.
+/// Benchmarks DNS against NSD and HTTP reads against nginx. Only the CPU time of the responding server is counted.
 pub(crate) async fn compare(
     cluster: &BenchCluster,
     time: Duration,
@@ -101,7 +100,7 @@ pub(crate) async fn compare(
     Ok(())
 }
 
-/// The records of the instances that [`rows::register`] makes.
+/// Returns a zone file with the records of the instances that [`rows::register`] creates.
 fn zone() -> String {
     let instance = |n| {
         let host = format!("0a{INSTANCES:02x}00{n:02x}.addr.dc1");

@@ -1,4 +1,4 @@
-//! The one place where the benchmarks read the clock.
+//! A stopwatch. This is the only module of the benchmarks that reads the clock.
 
 use std::time::{Duration, Instant};
 

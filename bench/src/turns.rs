@@ -1,9 +1,8 @@
-//! Lets measurements take turns in short slices.
+//! Interleaves measurements in short time slices.
 //!
-//! The speed of a shared machine changes by a third within seconds. Programs that are measured one after the other then
-//! differ by as much, and small differences between them cannot be seen.
-//!
-//! Owns: which measurement runs, and the time and CPU time of its slices. Never: sends a request.
+//! The speed of a shared machine varies by a third within seconds. Sequential measurements would differ by as much,
+//! which would hide small differences between programs. This module schedules the slices, and sums their wall time and
+//! CPU time.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -18,22 +17,24 @@ use crate::procfs::ThreadTimes;
 use crate::stopwatch::BenchStopwatch;
 
 const SLICE: Duration = Duration::from_millis(100);
-/// Time before each further slice, in which the requests that were interrupted end.
+/// Warm-up before each slice after the first, during which interrupted requests complete.
 const RESUMING: Duration = Duration::from_millis(25);
 
 tokio::task_local! {
-    /// The turn of the current measurement; empty while it waits for the next one.
+    /// The lock guard that allows the current measurement to run. It is `None` while the measurement waits for its
+    /// turn.
     static TURN: Rc<RefCell<Option<OwnedMutexGuard<()>>>>;
 }
 
-/// Runs one of `measurements` at a time. The next one continues when it ends, and after each slice of [`measure`].
+/// Runs `measurements` one at a time. Control passes to the next measurement when the current measurement ends, and
+/// after each time slice of [`measure`].
 pub(crate) async fn in_turns<F: Future>(
     measurements: impl IntoIterator<Item = F>,
 ) -> Vec<F::Output> {
     let turns = Arc::new(Mutex::new(()));
     let all = measurements.into_iter().map(|measurement| async {
         let turn = Arc::clone(&turns).lock_owned().await;
-        // Gives the others time to queue up.
+        // Yield, so that the other measurements can queue for the lock.
         tokio::task::yield_now().await;
         TURN.scope(Rc::new(RefCell::new(Some(turn))), measurement)
             .await
@@ -41,7 +42,7 @@ pub(crate) async fn in_turns<F: Future>(
     futures::future::join_all(all).await
 }
 
-/// Lets the other measurements continue first. Does nothing outside [`in_turns`].
+/// Yields to the other measurements, and waits for the next turn. Does nothing outside [`in_turns`].
 pub(crate) async fn pass_turn() {
     let Ok(own) = TURN.try_with(Rc::clone) else {
         return;
@@ -55,30 +56,30 @@ pub(crate) async fn pass_turn() {
     }
 }
 
-/// Runs `measurement` without passing the turn.
+/// Runs `measurement` to completion without yielding to other measurements.
 pub(crate) async fn uninterrupted<F: Future>(measurement: F) -> F::Output {
     TURN.scope(Rc::default(), measurement).await
 }
 
-/// Waits for `time`, while the other measurements wait too.
+/// Sleeps for `time`, and lets the other measurements sleep concurrently.
 pub(crate) async fn wait_together(time: Duration) {
     let waited = BenchStopwatch::start();
     pass_turn().await;
     tokio::time::sleep(time.saturating_sub(waited.elapsed())).await;
 }
 
-/// The share of a CPU that idle processes use within `time`.
+/// Measures the fraction of one CPU that idle processes use during `time`.
 pub(crate) async fn idle_cpu_share(pids: &[u32], time: Duration) -> Result<f64> {
     let threads = ThreadTimes::of(pids)?;
     let clock = BenchStopwatch::start();
     wait_together(time).await;
     let share = threads.used_since()?.as_secs_f64() / clock.elapsed().as_secs_f64();
-    // The others have to end their measurements before this one sends load.
+    // Let the other builds finish their idle measurements before the caller starts to send load.
     pass_turn().await;
     Ok(share)
 }
 
-/// What the slices of a measurement have taken together.
+/// Wall time and CPU time, summed over the slices of a measurement.
 #[derive(Default)]
 pub(crate) struct MeasuredTime {
     pub(crate) elapsed: Duration,

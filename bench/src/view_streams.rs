@@ -1,7 +1,8 @@
-//! Measures the view streams of 10,000 agents, as far as the servers are concerned: memory, CPU time, and how long a change
-//! needs to reach all of them.
+//! Measures the servers' cost of streaming views to 10,000 agents: memory, CPU time, and the time for a change to reach
+//! every agent.
 //!
-//! Owns: the agents' side of the streams, in this process. Never: joins the gossip pool (`sim/` does).
+//! The agents are simulated in this process and do not join the gossip pool, which `sim/` covers.
+//!
 //! Source: `proto/weft/v1/agents.proto` and `views.proto`, whose field numbers this file repeats.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -22,7 +23,7 @@ use crate::rows::{self, RowSink};
 use crate::stopwatch::BenchStopwatch;
 
 const AGENTS: u16 = 10_000;
-/// Each of the three servers admits 200 new streams per second.
+/// Rate at which streams are opened. It stays below the limit of 200 per second for each of the three servers.
 const OPENED_PER_SECOND: u16 = 500;
 const OPEN_LIMIT: Duration = Duration::from_secs(60);
 const CHANGES: u32 = 20;
@@ -31,9 +32,9 @@ const CHANGE_PAUSE: Duration = Duration::from_millis(500);
 const IDLE_WATCH: Duration = Duration::from_secs(10);
 const SERVER_PORT: u16 = 8300;
 const METHOD: &str = "/weft.v1.Views/Subscribe";
-/// First byte of an agent's connection.
+/// First byte of a connection, which identifies the client as an agent.
 const AGENT: u8 = 3;
-/// First bytes of the messages that a server sends: the tags of `refused` and `part`.
+/// Protobuf tags of the `refused` and `part` fields, with which a server's message starts.
 const REFUSED: u8 = 2 << 3 | 2;
 const PART: u8 = 3 << 3 | 2;
 
@@ -80,7 +81,7 @@ pub(crate) async fn agents(
             rows::touch(&cluster, leader, 10, change).await?;
             board.wait_all(count, CHANGE_LIMIT).await?;
         }
-        // Includes the bookmarks that each agent receives every second.
+        // This CPU time includes the bookmark messages that each agent receives every second.
         let cpu = (procfs::cpu_sum(&pids)? - cpu).as_secs_f64() * 1e6;
         let mut figures = board.figures();
         figures.extend([
@@ -98,13 +99,13 @@ pub(crate) async fn agents(
     Ok(())
 }
 
-/// Follows one service as an agent does, until the stream ends.
+/// Subscribes to one service as an agent does, until the stream ends.
 async fn follow(number: u16, server: SocketAddr, board: &ChangeBoard) -> Result<()> {
     let name = format!("stream-{number}");
     let stream = connect(number, server, &name).await?;
     let open = [grpc::field(1, name.as_bytes()), grpc::field(2, b"dc1")].concat();
     let mut call = GrpcCall::open(stream, METHOD, &grpc::field(1, &open)).await?;
-    // Kind 1 is a service; the topic has the id 1.
+    // Subscribe with topic ID 1 to a topic of kind 1, which is a service.
     let service = [vec![1 << 3, 1], grpc::field(2, b"svc10")].concat();
     let topic = [vec![1 << 3, 1], grpc::field(2, &service)].concat();
     call.send(&grpc::field(2, &topic))?;
@@ -119,7 +120,7 @@ async fn follow(number: u16, server: SocketAddr, board: &ChangeBoard) -> Result<
     }
 }
 
-/// Connects from an address of the agent's own: servers limit the connections of each address.
+/// Connects from a separate source address for each agent, because servers limit connections per address.
 async fn connect(number: u16, server: SocketAddr, name: &str) -> Result<TcpStream> {
     let [high, low] = number.to_be_bytes();
     let socket = TcpSocket::new_v4()?;
@@ -139,7 +140,7 @@ async fn connect(number: u16, server: SocketAddr, name: &str) -> Result<TcpStrea
     }
 }
 
-/// Resident memory of all processes.
+/// Returns the total resident memory of the processes.
 fn rss_kib(pids: &[u32]) -> Result<f64> {
     let mut sum = 0;
     for pid in pids {

@@ -1,8 +1,7 @@
-//! Measures blocking queries: how fast all watchers are notified of a change, the cost of each, and their effect on
+//! Benchmarks blocking queries: how fast all watchers are notified of a change, the cost per watcher, and the effect on
 //! other requests.
 //!
-//! Owns: connections with a waiting blocking query, and counting their responses.
-//! Never: keeps a body: it is read and discarded, so that the load generator is not the bottleneck.
+//! Response bodies are read and discarded, so that the load generator is not the bottleneck.
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -31,11 +30,11 @@ const OPENING: usize = 64;
 const ANSWER_LIMIT: Duration = Duration::from_secs(60);
 /// Pause after opening the connections, so that all watchers are registered before the first change.
 const SETTLE: Duration = Duration::from_secs(2);
-/// Number of changes in each row.
+/// Number of changes in each benchmark.
 const CHANGES: u32 = 5;
-/// Number of changes whose CPU time is measured: one of them takes less than a clock tick.
+/// Number of changes over which CPU time is averaged, because a single change takes less than a clock tick.
 const COSTED_CHANGES: u32 = 200;
-/// Numbers of watchers and services in the row with many small watches.
+/// Number of watchers in the benchmark that watches many small services.
 const MANY_WATCHES: usize = 10_000;
 const MANY_SERVICES: usize = 2_000;
 
@@ -43,7 +42,7 @@ thread_local! {
     static SCRATCH: RefCell<Vec<u8>> = RefCell::new(vec![0; SCRATCH_BYTES]);
 }
 
-/// State that the watchers of a row share.
+/// Counters and latencies shared by the watchers of one benchmark.
 #[derive(Default)]
 struct WatcherBoard {
     /// Number of responses since the last change.
@@ -53,7 +52,7 @@ struct WatcherBoard {
     changed: Cell<Option<BenchStopwatch>>,
     index: Cell<u64>,
     failed: Cell<u64>,
-    /// Size of all responses.
+    /// Total size of all responses.
     bytes: Cell<usize>,
 }
 
@@ -178,11 +177,12 @@ pub(crate) async fn many(cluster: &BenchCluster, time: Duration, found: RowSink<
 pub(crate) struct ChangeCost {
     /// CPU time of all servers.
     pub(crate) cpu: Duration,
-    /// Bytes to all watchers.
+    /// Total number of bytes sent to all watchers.
     pub(crate) bytes: usize,
 }
 
-/// Lets `count` watchers of `path` at the leader see changes. `registration` makes the body of each.
+/// Measures the average cost of a change while `count` watchers of `path` are connected to the leader. `registration`
+/// builds the request body of each change.
 pub(crate) async fn cost_of_change(
     cluster: &BenchCluster,
     path: &str,
@@ -231,7 +231,7 @@ async fn hot_key(cluster: &BenchCluster, leader: usize, time: Duration) -> Resul
     .await
 }
 
-/// Opens a connection for each path, which sends one blocking query after the other.
+/// Opens a connection for each path, and spawns a task that repeats a blocking query on that connection.
 async fn start_watchers(
     target: SocketAddr,
     paths: Vec<String>,
@@ -245,7 +245,7 @@ async fn start_watchers(
         for path in &batch {
             let mut stream = TcpStream::connect(target).await.context("a watcher")?;
             stream.set_nodelay(true)?;
-            ask(&mut stream, path, board.index.get()).await?;
+            send_blocking_query(&mut stream, path, board.index.get()).await?;
             let board = Rc::clone(board);
             let path = path.clone();
             tokio::task::spawn_local(async move {
@@ -262,24 +262,24 @@ async fn start_watchers(
 
 async fn watch(mut stream: TcpStream, path: &str, board: &WatcherBoard) -> io::Result<()> {
     loop {
-        let (index, bytes) = answer(&mut stream).await?;
+        let (index, bytes) = read_response(&mut stream).await?;
         board.bytes.set(board.bytes.get() + bytes);
         if let Some(changed) = board.changed.get() {
             let took = u32::try_from(changed.elapsed().as_micros()).unwrap_or(u32::MAX);
             board.micros.borrow_mut().push(took);
         }
         board.answered.set(board.answered.get() + 1);
-        ask(&mut stream, path, index).await?;
+        send_blocking_query(&mut stream, path, index).await?;
     }
 }
 
-async fn ask(stream: &mut TcpStream, path: &str, index: u64) -> io::Result<()> {
+async fn send_blocking_query(stream: &mut TcpStream, path: &str, index: u64) -> io::Result<()> {
     let request = format!("GET {path}?index={index}&wait=600s HTTP/1.1\r\nHost: localhost\r\n\r\n");
     stream.write_all(request.as_bytes()).await
 }
 
 /// Reads one response to its end. Returns its index and its size.
-async fn answer(stream: &mut TcpStream) -> io::Result<(u64, usize)> {
+async fn read_response(stream: &mut TcpStream) -> io::Result<(u64, usize)> {
     let mut state: Option<(u64, ResponseEnd)> = None;
     let mut bytes = 0;
     loop {
@@ -334,7 +334,8 @@ fn take(read: &[u8], state: &mut Option<(u64, ResponseEnd)>) -> io::Result<Optio
             *left = left.saturating_sub(body.len());
             *left == 0
         }
-        // This sequence never occurs in JSON. On loopback it is not split over two reads.
+        // Detect the terminating chunk. This byte sequence never occurs in JSON, and on loopback it is not split across
+        // reads.
         ResponseEnd::LastChunk => body.ends_with(b"0\r\n\r\n"),
     };
     Ok(over.then_some(*index))
@@ -357,7 +358,7 @@ pub(crate) async fn download(target: SocketAddr, path: &str) -> Result<(u64, usi
     let mut stream = TcpStream::connect(target).await?;
     let request = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n");
     stream.write_all(request.as_bytes()).await?;
-    Ok(answer(&mut stream).await?)
+    Ok(read_response(&mut stream).await?)
 }
 
 async fn all_answered(board: &WatcherBoard, count: usize) -> Result<Duration> {
@@ -388,7 +389,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_response_ends_at_the_length_in_its_head() {
+    fn response_ends_at_content_length_or_last_chunk() {
         let mut state = None;
         let first = b"HTTP/1.1 200 OK\r\nX-Consul-Index: 7\r\nContent-Length: 4\r\n\r\nab";
         assert_eq!(take(first, &mut state).unwrap(), None);
@@ -400,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_is_one() {
+    fn error_status_or_missing_index_is_rejected() {
         assert!(take(b"HTTP/1.1 429 Too Many\r\n\r\n", &mut None).is_err());
         assert!(take(b"HTTP/1.1 200 OK\r\n\r\n", &mut None).is_err());
     }

@@ -1,6 +1,6 @@
-//! Measures the cluster that users run: mutual TLS, encrypted gossip, ACLs that deny, and a client agent in between.
+//! Benchmarks a production setup: mutual TLS, encrypted gossip, default-deny ACLs, and requests through a client agent.
 //!
-//! Owns: the narrow token. Never: has load of its own: the rows of a client agent run again.
+//! This module creates a least-privilege token and then reruns the client agent benchmarks.
 
 use std::path::Path;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::rows::{self, RowSink};
 const RULES: &str = r#"key_prefix "bench/" { policy = "write" } node_prefix "" { policy = "read" }
     service_prefix "svc" { policy = "read" } service_prefix "ag-" { policy = "write" }"#;
 
-/// The rows of [`agents::one`].
+/// Runs the benchmarks of [`agents::one`] with a least-privilege token.
 pub(crate) async fn rows(
     cluster: &BenchCluster,
     time: Duration,

@@ -1,4 +1,4 @@
-//! The certificates and settings of a cluster with mutual TLS, encrypted gossip, and ACLs that deny.
+//! Certificates and settings for a cluster with mutual TLS, encrypted gossip and default-deny ACLs.
 
 use std::path::Path;
 use std::process::Command;
@@ -10,7 +10,7 @@ use crate::acl::{MANAGEMENT, MEASURED};
 
 const GOSSIP_KEY: &str = "YmVuY2htYXJrcy1vbi1sb29wYmFjay1vbmx5LTAwMDA=";
 
-/// Lets a system make its own CA and certificates in `dir`.
+/// Runs the `tls` subcommands of `program` to create a CA and certificates in `dir`.
 pub(crate) fn make_certificates(program: &Path, dir: &Path) -> Result<()> {
     for arguments in ["ca create", "cert create -server", "cert create -client"] {
         let mut command = Command::new(program);
@@ -24,7 +24,8 @@ pub(crate) fn make_certificates(program: &Path, dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The flag with an agent's settings. The rows fill the catalog through servers, so only client agents have a narrow token.
+/// Returns the `-hcl` flag with an agent's settings. Only client agents get the least-privilege token, because the
+/// benchmarks fill the catalog through the servers.
 pub(crate) fn settings(dir: &Path, is_server: bool) -> String {
     let (role, token) = if is_server {
         ("server", MANAGEMENT)
@@ -39,10 +40,11 @@ pub(crate) fn settings(dir: &Path, is_server: bool) -> String {
     )
 }
 
-/// The flag with an agent's settings if servers issue the certificates of client agents, which have only the narrow token.
+/// Returns the `-hcl` flag for a cluster in which the servers issue the client agents' certificates. Client agents get
+/// only the least-privilege token.
 pub(crate) fn auto_encrypt_settings(dir: &Path, is_server: bool) -> String {
     let own = if is_server {
-        // On loopback, the connections of all agents may come from one address.
+        // Raise the per-client connection limit, because on loopback all agents may connect from one address.
         settings(dir, true)
             + " auto_encrypt { allow_tls = true } limits { rpc_max_conns_per_client = 10000 }"
     } else {

@@ -1,6 +1,6 @@
-//! Starts servers and client agents with TLS from `auto_encrypt`, a gossip key, and ACLs that deny by default.
+//! Starts servers and client agents with TLS from `auto_encrypt`, a gossip key and default-deny ACLs.
 //!
-//! Owns: the agents and their proxy processes, which are killed when dropped. Never: measures.
+//! The agents and their proxy processes are killed when dropped.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
@@ -20,7 +20,7 @@ const RULES: &str = r#"node_prefix "" { policy = "write" } service_prefix "" { p
 /// The servers of a fleet.
 pub(super) struct FleetServers {
     pub(super) cluster: BenchCluster,
-    /// Second byte of all addresses. Fleets that run at the same time have different ones.
+    /// Second octet of every IP address in this fleet. Concurrent fleets use different values.
     network: u8,
 }
 
@@ -57,7 +57,8 @@ impl FleetServers {
         self.api().put("/v1/config", &intentions)
     }
 
-    /// Starts a client agent without waiting for it. With `upstream`, the first of its services has a sidecar.
+    /// Starts a client agent without waiting for it. If `upstream` is set, the agent's first service gets a sidecar
+    /// with that upstream.
     pub(super) fn start_agent(
         &self,
         number: u16,
@@ -103,7 +104,7 @@ pub(super) struct FleetAgent {
 }
 
 impl FleetAgent {
-    /// Waits until the agent reaches a server. The error has the end of its log.
+    /// Waits until the agent can reach a server. On timeout, the error includes the tail of the agent's log.
     pub(super) fn wait_joined(&self) -> Result<()> {
         wait_until_ok(|| self.api.get("/v1/status/leader").map(drop))
             .with_context(|| format!("{} has not joined\n{}", self.api.0, log_tail(&self.log, 10)))
@@ -113,7 +114,7 @@ impl FleetAgent {
         self.process.id()
     }
 
-    /// Ids of the proxy processes; none for an agent without a sidecar.
+    /// Returns the PIDs of the agent's proxy processes. The list is empty if the agent has no sidecar.
     pub(super) fn proxy_pids(&self) -> Result<Vec<u32>> {
         let children = procfs::with_descendants(self.pid())?.split_off(1);
         ensure!(
@@ -127,7 +128,7 @@ impl FleetAgent {
 
 impl Drop for FleetAgent {
     fn drop(&mut self) {
-        // Proxies outlive their agent. The agent ends first, because it would restart them.
+        // Proxies outlive their agent, so kill them too. Kill the agent first, because it would restart them.
         let proxies = self.proxy_pids().unwrap_or_default();
         let _ = self.process.signal(Signal::KILL);
         for pid in proxies

@@ -1,4 +1,4 @@
-//! Blocking requests to an agent, each with a time limit, and waits for their results.
+//! Blocking client for an agent's APIs, with request timeouts and polling helpers.
 
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::time::Duration;
@@ -15,10 +15,10 @@ use crate::stopwatch::BenchStopwatch;
 pub(super) const HTTP_TIMEOUT: Duration = Duration::from_secs(10);
 const DNS_TIMEOUT: Duration = Duration::from_secs(2);
 const WAIT_LIMIT: Duration = Duration::from_secs(240);
-/// Port at which an agent's sidecar offers its upstream.
+/// Port of the upstream listener of an agent's sidecar.
 pub(super) const UPSTREAM_PORT: u16 = 9_100;
 
-/// The interfaces of the server or client agent at an address. HTTP requests have the management token.
+/// Client for the HTTP and DNS interfaces of the agent at an address. HTTP requests carry the management token.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct AgentApi(pub(super) IpAddr);
 
@@ -34,7 +34,7 @@ impl AgentApi {
             .map(drop)
     }
 
-    /// Value of one of weft's counters without labels.
+    /// Returns the value of an unlabelled Prometheus counter of the agent.
     pub(super) fn counter(self, name: &str) -> Result<f64> {
         let text = self
             .send(8500, "GET", "/v1/agent/metrics?format=prometheus", None)?
@@ -51,7 +51,7 @@ impl AgentApi {
         self.send(UPSTREAM_PORT, "GET", "/", None).map(drop)
     }
 
-    /// Whether DNS has an address of the service.
+    /// Returns whether a DNS query for the service returns an address.
     pub(super) fn resolves(self, service: &str) -> Result<bool> {
         let socket = UdpSocket::bind("127.0.0.1:0")?;
         socket.set_read_timeout(Some(DNS_TIMEOUT))?;
@@ -106,7 +106,7 @@ pub(super) fn wait_until_ok(attempt: impl Fn() -> Result<()>) -> Result<()> {
         if waited.elapsed() > WAIT_LIMIT {
             return Err(error.context(format!("waited {WAIT_LIMIT:?}")));
         }
-        // The pause grows, so that a short time is measured exactly and a long wait adds little load.
+        // Back off gradually, so that short waits are measured precisely and long waits add little load.
         std::thread::sleep(Duration::from_millis(2) + waited.elapsed() / 40);
     }
     Ok(())

@@ -1,9 +1,7 @@
-//! Measures what one change of a service costs, with 300 and with 3,000 instances.
+//! Measures the cost of one change to a service with 300 instances and to a service with 3,000.
 //!
-//! Each size has a cluster of its own. Both get their changes alternately, so that the machine's speed does not affect the
-//! ratio.
-//!
-//! Owns: the instances, which exist only in the catalog. Never: reports a cost of changes that did not arrive.
+//! Each size has its own cluster. The clusters receive changes alternately, so that the machine's speed does not affect
+//! the ratio. The instances exist only in the catalog. A benchmark fails if its changes do not reach the agents.
 
 use std::fs::File;
 use std::net::Ipv4Addr;
@@ -24,15 +22,16 @@ use crate::http::BenchConnection;
 use crate::rows::is_wanted;
 use crate::stopwatch::BenchStopwatch;
 
-/// End of the names of rows whose figures are those of the large service divided by those of the small one.
+/// Name suffix of the rows that report the large service's metrics divided by the small service's.
 pub(crate) const RATIO_SUFFIX: &str = ".ratio";
 const SERVICE: &str = "large";
 const SIDECAR: &str = "large-sidecar-proxy";
-/// An instance takes five of the 64 operations of a transaction.
+/// Number of instances registered per transaction. Each instance needs five operations, and the limit is 64.
 const INSTANCES_PER_TRANSACTION: usize = 12;
-/// Longer than the time for which an agent collects changes before it writes them to disk.
+/// Interval between changes in the disk benchmarks. It exceeds the time for which an agent batches changes before it
+/// writes them to disk.
 const DISK_INTERVAL: Duration = Duration::from_secs(3);
-/// Share of the changes that must arrive separately. A short stall of the machine merges a few.
+/// Minimum fraction of changes that must arrive as separate updates. A short stall of the machine coalesces a few.
 const SEPARATE_SHARE_MIN: f64 = 0.95;
 
 const ROWS: [ChangeRow; 4] = [
@@ -61,7 +60,7 @@ const ROWS: [ChangeRow; 4] = [
 struct ChangeRow {
     name: &'static str,
     resource: MeasuredResource,
-    /// The operations of a transaction that makes an instance available or unavailable.
+    /// Returns the transaction operations that make an instance available or unavailable.
     change: fn(instance: u32, is_available: bool) -> Vec<Value>,
 }
 
@@ -71,7 +70,7 @@ enum MeasuredResource {
     Disk,
 }
 
-/// Starts both clusters and measures them. `wanted`: see [`is_wanted`].
+/// Starts both clusters and benchmarks them. `wanted` selects the rows to run, as described in [`is_wanted`].
 pub(crate) async fn rows(
     system: &BenchSystem,
     options: &FleetOptions,
@@ -98,11 +97,12 @@ pub(crate) async fn rows(
     let large_idle = large_meter.stop()?;
     for row in rows {
         let interval = match row.resource {
-            // At the interval of the disk rows, the cost of a change is lost in the noise of the idle cost.
+            // Use a shorter interval for CPU: at `DISK_INTERVAL`, noise in the idle cost would hide the cost of a
+            // change.
             MeasuredResource::Cpu => Duration::from_millis(options.interval_ms.into()),
             MeasuredResource::Disk => DISK_INTERVAL,
         };
-        // An even number, so that each row ends with all instances available.
+        // Round down to an even count, so that each benchmark ends with all instances available.
         let count = u32::try_from(options.window().as_millis() / interval.as_millis())? / 2 * 2;
         small.warm_up(row)?;
         large.warm_up(row)?;
@@ -140,12 +140,13 @@ fn ratios(large: &RowFigures, small: &RowFigures) -> RowFigures {
         .collect()
 }
 
-/// A server with the service, an agent that has looked it up in DNS, and an agent whose sidecar has it as its upstream.
+/// A cluster with one server and two agents. One agent resolves the measured service in DNS, and the other runs a
+/// sidecar that has the service as its upstream.
 struct ServiceCluster {
     size: u32,
     dns_agent: FleetAgent,
     mesh_agent: FleetAgent,
-    /// After the agents: they end before their data is removed.
+    /// Declared after the agents, so that the agents are killed before their data is removed.
     server: FleetServers,
 }
 
@@ -207,14 +208,14 @@ impl ServiceCluster {
         for number in 0..count {
             let clock = BenchStopwatch::start();
             if matches!(row.resource, MeasuredResource::Disk) {
-                // The kernel does not count a write to a page that is still dirty from an earlier change.
+                // Flush dirty pages first, because the kernel does not count a write to a page that is already dirty.
                 rustix::fs::syncfs(File::open(self.server.cluster.folder())?)?;
             }
             // A prime step spreads the changes over the whole service.
             let instance = number / 2 * 997 % self.size;
             let body = serde_json::to_string(&(row.change)(instance, number % 2 == 1))?;
             timeout(HTTP_TIMEOUT, connection.put("/v1/txn", &body)).await??;
-            // A slow write does not shorten the next interval, in which the agents must finish their work.
+            // Sleep for at least half the interval even after a slow write, so that the agents can finish their work.
             sleep(interval.saturating_sub(clock.elapsed()).max(interval / 2)).await;
         }
         Ok(())
@@ -223,7 +224,7 @@ impl ServiceCluster {
     fn meter(&self) -> Result<ClusterMeter<'_>> {
         Ok(ClusterMeter {
             cluster: self,
-            // Read first, so that these requests are not measured.
+            // Read the counters before starting the meters, so that these requests are not measured.
             updates: self.update_counters()?,
             server: UsageMeter::start(self.server.cluster.pids())?,
             dns_agent: UsageMeter::start(vec![self.dns_agent.pid()])?,
@@ -232,7 +233,7 @@ impl ServiceCluster {
         })
     }
 
-    /// Number of updates that have arrived so far, by their receiver.
+    /// Returns the number of updates that each receiver has processed so far.
     fn update_counters(&self) -> Result<RowFigures> {
         let dns = self.dns_agent.api;
         let mesh = self.mesh_agent.api;
@@ -277,12 +278,12 @@ struct ClusterUsage {
     dns_agent: ResourceUsage,
     mesh_agent: ResourceUsage,
     proxy: ResourceUsage,
-    /// Number of updates that arrived, by their receiver.
+    /// Number of updates that each receiver processed.
     updates: RowFigures,
 }
 
 impl ClusterUsage {
-    /// The cost of one of `count` changes. All figures are positive.
+    /// Returns the average cost of one of `count` changes, minus the idle cost. Fails unless every metric is positive.
     fn per_change(
         &self,
         idle: &Self,
@@ -296,7 +297,7 @@ impl ClusterUsage {
                 "{count} changes reached the {receiver} as {updates} updates: raise --interval-ms"
             );
         }
-        // Changes that were merged count as one, so that they cannot lower the cost.
+        // Count coalesced changes as one, so that coalescing cannot lower the cost per change.
         let count = self.updates.values().copied().fold(count, f64::min);
         let dns_agent = self.dns_agent.above(idle.dns_agent);
         let mesh_agent = self.mesh_agent.above(idle.mesh_agent);
@@ -330,7 +331,7 @@ impl ClusterUsage {
     }
 }
 
-/// Sets the checks of an instance and of its sidecar.
+/// Returns the transaction operations that set the check status of an instance and its sidecar.
 fn health_change(instance: u32, is_passing: bool) -> Vec<Value> {
     let status = if is_passing { "passing" } else { "critical" };
     let operation = |service| {
@@ -341,7 +342,7 @@ fn health_change(instance: u32, is_passing: bool) -> Vec<Value> {
     [SERVICE, SIDECAR].map(operation).into()
 }
 
-/// Registers or deregisters a node with an instance and its sidecar.
+/// Returns the transaction operations that register or deregister a node with an instance and its sidecar.
 fn instance_change(instance: u32, is_registered: bool) -> Vec<Value> {
     let node = node_name(instance);
     if !is_registered {
@@ -397,19 +398,19 @@ mod tests {
     }
 
     #[test]
-    fn a_few_merged_changes_do_not_lower_the_cost() {
+    fn coalesced_changes_do_not_lower_cost_per_change() {
         let cost = cost_of_100_changes(97.0, 96.0).unwrap();
         assert_eq!(cost["proxy_cpu_us"], 1e6);
     }
 
     #[test]
-    fn many_merged_changes_are_an_error() {
+    fn measurement_fails_when_too_many_changes_are_coalesced() {
         let error = cost_of_100_changes(1.5, 94.0).unwrap_err().to_string();
         assert!(error.contains("reached the proxy as 94 updates"), "{error}");
     }
 
     #[test]
-    fn a_cost_below_the_noise_is_an_error() {
+    fn measurement_fails_when_cost_does_not_exceed_idle_cost() {
         let error = cost_of_100_changes(1.0, 100.0).unwrap_err().to_string();
         assert!(error.contains("not above the idle cost"), "{error}");
     }

@@ -1,6 +1,6 @@
-//! Measures a fleet of real agents: what it costs when idle and while instances change, and how fast it reacts.
+//! Benchmarks a fleet of real agents: resource usage when idle and while instances change, and convergence times.
 //!
-//! Owns: the services of the agents, and the order of the rows. Never: runs beside other rows, because its requests block.
+//! These benchmarks use blocking requests, so they cannot run concurrently with other benchmarks.
 
 mod agents;
 mod api;
@@ -30,12 +30,12 @@ const SERVERS: u8 = 3;
 const EVERYWHERE: &str = "everywhere";
 const START_PAUSE: Duration = Duration::from_millis(50);
 
-/// Receives the name of each row, and its figures or the reason why it has none.
+/// Callback that receives the name of each benchmark row and its metrics or error.
 pub(crate) type FleetRowSink<'f> = &'f mut dyn FnMut(String, Result<RowFigures>);
 
 type FleetRow = fn(&mut RunningFleet, &FleetOptions) -> Result<RowFigures>;
 
-/// The rows after `join`. Those that kill processes are last.
+/// Benchmarks that run after `join`, in order. The benchmarks that kill processes come last.
 const ROWS: [(&str, FleetRow); 5] = [
     ("idle", |fleet, options| fleet.idle(options.window())),
     ("changes", |fleet, options| fleet.changes(options.window)),
@@ -68,13 +68,13 @@ impl FleetOptions {
         Duration::from_secs(self.window.into())
     }
 
-    /// Pause between the start and the first measurement.
+    /// Returns the delay between startup and the first measurement.
     fn settle_time(&self) -> Duration {
         self.window() / 4
     }
 }
 
-/// Starts a fleet and measures it. `wanted`: see [`is_wanted`].
+/// Starts a fleet and benchmarks it. `wanted` selects the rows to run, as described in [`is_wanted`].
 pub(crate) async fn rows(
     system: &BenchSystem,
     options: &FleetOptions,
@@ -106,7 +106,7 @@ pub(crate) async fn rows(
 }
 
 struct RunningFleet {
-    /// Before `servers`: the agents end before their data is removed.
+    /// Declared before `servers`, so that the agents are killed before their data is removed.
     agents: Vec<FleetAgent>,
     servers: FleetServers,
 }
@@ -159,7 +159,7 @@ impl RunningFleet {
         Ok(figures)
     }
 
-    /// Each second, one instance enters or leaves maintenance mode.
+    /// Measures resource usage while one instance per second enters or leaves maintenance mode.
     fn changes(&self, seconds: u32) -> Result<RowFigures> {
         self.cost_of(|| {
             let clock = BenchStopwatch::start();
@@ -183,7 +183,7 @@ impl RunningFleet {
     }
 
     fn new_service(&self) -> Result<RowFigures> {
-        // Clients may look a service up before it exists, and agents may cache that answer.
+        // Query the service before it exists, as real clients may, because agents can cache the negative answer.
         for agent in &self.agents {
             ensure!(!agent.api.resolves("new")?, "the service exists already");
         }
@@ -221,7 +221,7 @@ impl RunningFleet {
         Ok([("all_noticed_s", clock.elapsed().as_secs_f64())].into())
     }
 
-    /// What a server and an agent use on average during `action`.
+    /// Returns the average resource usage per server and per agent while `action` runs.
     fn cost_of(&self, action: impl FnOnce() -> Result<()>) -> Result<RowFigures> {
         let servers = UsageMeter::start(self.servers.cluster.pids())?;
         let agents = UsageMeter::start(self.agent_pids()?)?;
@@ -242,7 +242,7 @@ impl RunningFleet {
         ]))
     }
 
-    /// Ids of the agents and of their proxy processes.
+    /// Returns the PIDs of the agents and of their proxy processes.
     fn agent_pids(&self) -> Result<Vec<u32>> {
         let mut pids = Vec::new();
         for agent in &self.agents {
@@ -252,7 +252,7 @@ impl RunningFleet {
         Ok(pids)
     }
 
-    /// Waits until the healthy instances in the catalog are exactly those of the running agents.
+    /// Waits until the catalog has exactly one healthy instance for each running agent, and no others.
     fn wait_healthy(&self) -> Result<()> {
         let target = format!("/v1/health/service/{EVERYWHERE}?passing");
         wait_until_ok(|| {
@@ -280,7 +280,8 @@ impl RunningFleet {
     }
 }
 
-/// The services of an agent: one that all agents run, one of every thirtieth agent, and one of three neighbours.
+/// Returns the three services of an agent. The first runs on all agents, the second on every thirtieth agent, and the
+/// third on three consecutive agents.
 fn services(number: u16, application: SocketAddr) -> Value {
     let names = [
         EVERYWHERE.to_owned(),

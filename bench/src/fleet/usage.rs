@@ -9,7 +9,7 @@ use nix::unistd::Pid;
 use crate::procfs;
 use crate::stopwatch::BenchStopwatch;
 
-/// What a group of processes has used in some time.
+/// Resources that a group of processes used during an interval.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct ResourceUsage {
     pub(super) seconds: f64,
@@ -22,7 +22,7 @@ impl ResourceUsage {
         self.cpu_seconds / self.seconds * 100.0
     }
 
-    /// Subtracts what idle processes use in the same time. Noise can make the result negative.
+    /// Subtracts the `idle` usage, scaled to the same duration. Noise can make the result negative.
     pub(super) fn above(self, idle: Self) -> Self {
         let scale = self.seconds / idle.seconds;
         Self {
@@ -44,7 +44,8 @@ pub(super) struct UsageMeter {
 impl UsageMeter {
     pub(super) fn start(pids: Vec<u32>) -> Result<Self> {
         for pid in &pids {
-            // A process that has ended keeps its counters until it is reaped, but not its memory.
+            // Detect exited processes by reading their memory: a zombie keeps its CPU and I/O counters until it is
+            // reaped.
             procfs::memory(*pid).with_context(|| format!("process {pid} has ended"))?;
         }
         let written = pids.iter().map(|pid| procfs::written_bytes(*pid));
@@ -56,8 +57,7 @@ impl UsageMeter {
         })
     }
 
-    /// # Errors
-    /// One of the processes has ended.
+    /// Returns the usage since the start. Fails if one of the processes has exited.
     pub(super) fn stop(self) -> Result<ResourceUsage> {
         let now = Self::start(self.pids)?;
         Ok(ResourceUsage {
@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_thread_that_has_ended_counts() {
+    fn cpu_time_includes_exited_threads() {
         let pids = [std::process::id()];
         let before = cpu_time(&pids).unwrap();
         let work = || while clock_gettime(ClockId::ThreadCPUTime).tv_nsec < 20_000_000 {};
@@ -100,14 +100,14 @@ mod tests {
     }
 
     #[test]
-    fn a_process_that_has_ended_is_an_error() {
+    fn meter_fails_to_start_for_exited_process() {
         let mut child = Command::new("true").spawn().unwrap();
         child.wait().unwrap();
         assert!(UsageMeter::start(vec![child.id()]).is_err());
     }
 
     #[test]
-    fn idle_usage_is_subtracted_for_the_same_time() {
+    fn idle_usage_is_scaled_to_duration_before_subtraction() {
         let usage = |seconds, cpu_seconds, disk_bytes| ResourceUsage {
             seconds,
             cpu_seconds,

@@ -1,10 +1,8 @@
-//! The benchmark's application, and the load on it.
+//! The backend application of the mesh benchmarks, and the load generator that calls it.
 //!
-//! A request is 128 bytes, of which the first eight contain the number of bytes to return. With HTTP, the response has
-//! a body of 128 bytes.
-//!
-//! Owns: a thread that runs the application, the callers, and the CPU time of the proxies in between. Never: starts a
-//! proxy.
+//! A raw TCP request is 128 bytes, of which the first eight contain the number of bytes to return. With HTTP, the
+//! response has a body of 128 bytes. The load generator also measures the CPU time of the proxies in between, which
+//! other modules start.
 
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
@@ -30,9 +28,10 @@ pub(super) const MESSAGE_BYTES: usize = 128;
 const PIECE_BYTES: usize = 256 << 10;
 const WARM_UP: Duration = Duration::from_millis(300);
 const ANSWER_LIMIT: Duration = Duration::from_secs(15);
-/// Maximum number of latencies kept for a row.
+/// Maximum number of latency samples per benchmark.
 const LATENCIES_MAX: usize = 1 << 20;
-/// Number of connections that [`hold`] opens at once; they all fit into a listener's backlog.
+/// Number of connections that [`open_idle_connections`] opens concurrently. It is small enough to fit in a listener's
+/// backlog.
 const OPENED_AT_ONCE: usize = 50;
 
 /// Protocol between callers and application.
@@ -47,7 +46,7 @@ pub(crate) enum ApplicationProtocol {
 impl ApplicationProtocol {
     pub(super) const ALL: [Self; 4] = [Self::Bytes, Self::Http, Self::Http2, Self::Grpc];
 
-    /// Major version of HTTP; `None` for plain bytes.
+    /// Returns the major HTTP version, or `None` for raw TCP.
     pub(super) fn http(self) -> Option<u8> {
         match self {
             Self::Bytes => None,
@@ -57,7 +56,7 @@ impl ApplicationProtocol {
     }
 }
 
-/// Name of the service, as host and for TLS.
+/// Name of the service, used as the HTTP host and as the TLS server name.
 const HOST: &str = "db";
 const PATH: &str = "/v1/orders/4711?lines=all";
 const HTTP_FIELDS: &str = "host: db\r\nuser-agent: weft-bench\r\naccept: application/json\r\n";
@@ -67,12 +66,12 @@ const HTTP_END: &[u8] = b"\r\n\r\n";
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct BenchApplication {
     pub(crate) address: SocketAddr,
-    pub(super) speech: ApplicationProtocol,
+    pub(super) protocol: ApplicationProtocol,
 }
 
 impl BenchApplication {
     /// Starts the application. Every byte of its responses is `mark`.
-    pub(crate) fn start(mark: u8, speech: ApplicationProtocol) -> Result<Self> {
+    pub(crate) fn start(mark: u8, protocol: ApplicationProtocol) -> Result<Self> {
         let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
         listener.set_nonblocking(true)?;
         let address = listener.local_addr()?;
@@ -89,11 +88,11 @@ impl BenchApplication {
                     // Ignore errors: the client may close the connection at any time.
                     let answer = answer.clone();
                     tokio::task::spawn_local(async move {
-                        let answered = match speech {
+                        let answered = match protocol {
                             ApplicationProtocol::Bytes => answer_all(stream, answer).await,
                             ApplicationProtocol::Http => answer_http(stream, answer).await,
                             ApplicationProtocol::Http2 | ApplicationProtocol::Grpc => {
-                                let is_grpc = speech == ApplicationProtocol::Grpc;
+                                let is_grpc = protocol == ApplicationProtocol::Grpc;
                                 let answered = http2::answer(stream, answer, is_grpc).await;
                                 answered.map_err(std::io::Error::other)
                             }
@@ -106,7 +105,7 @@ impl BenchApplication {
         std::thread::Builder::new()
             .name("application".to_owned())
             .spawn(serve)?;
-        Ok(Self { address, speech })
+        Ok(Self { address, protocol })
     }
 }
 
@@ -145,7 +144,7 @@ async fn answer_http(mut stream: TcpStream, answer: Rc<[u8]>) -> std::io::Result
     }
 }
 
-/// Index of the first byte after the header block.
+/// Returns the index of the first byte after the header block.
 fn end_of_head(bytes: &[u8]) -> Option<usize> {
     let at = bytes
         .windows(HTTP_END.len())
@@ -153,24 +152,24 @@ fn end_of_head(bytes: &[u8]) -> Option<usize> {
     Some(at + HTTP_END.len())
 }
 
-/// What callers connect to.
+/// The address, protocol and request settings that a caller uses.
 #[derive(Debug, Clone)]
 pub(super) struct CallTarget {
     pub(super) address: SocketAddr,
-    pub(super) speech: ApplicationProtocol,
-    /// `None`: without TLS.
+    pub(super) protocol: ApplicationProtocol,
+    /// TLS client configuration, or `None` for plaintext.
     pub(super) tls: Option<Arc<ClientConfig>>,
-    /// Path of requests of HTTP/1.1.
+    /// Request path for HTTP/1.1.
     pub(super) path: Arc<str>,
-    /// Token of requests of HTTP/1.1; empty: none.
+    /// Bearer token for HTTP/1.1 requests. If it is empty, no `authorization` header is sent.
     pub(super) token: Arc<str>,
 }
 
 impl From<(SocketAddr, ApplicationProtocol)> for CallTarget {
-    fn from((address, speech): (SocketAddr, ApplicationProtocol)) -> Self {
+    fn from((address, protocol): (SocketAddr, ApplicationProtocol)) -> Self {
         Self {
             address,
-            speech,
+            protocol,
             tls: None,
             path: PATH.into(),
             token: "".into(),
@@ -178,12 +177,12 @@ impl From<(SocketAddr, ApplicationProtocol)> for CallTarget {
     }
 }
 
-/// Kind of load.
+/// Traffic pattern of a mesh benchmark.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum MeshLoad {
     /// Sequential requests on each connection.
     Long { connections: usize },
-    /// A fixed total rate, however long the responses take.
+    /// Requests at a fixed total rate, regardless of response latency.
     Paced { connections: usize, per_second: u32 },
     /// A new connection for each request.
     Connect { callers: usize },
@@ -191,7 +190,7 @@ pub(super) enum MeshLoad {
     Bulk { connections: usize },
 }
 
-/// Results that the callers share.
+/// Counters and latencies shared by all callers.
 #[derive(Default)]
 struct MeshTally {
     measuring: Cell<bool>,
@@ -203,7 +202,7 @@ struct MeshTally {
 }
 
 impl MeshTally {
-    fn book(&self, amount: u64, took: Duration) {
+    fn record(&self, amount: u64, took: Duration) {
         if !self.measuring.get() {
             return;
         }
@@ -215,10 +214,10 @@ impl MeshTally {
     }
 }
 
-/// Puts load on `target` for `time`. The figures are per request; those of [`MeshLoad::Bulk`] are per GiB.
+/// Sends load to `target` for `time`. The metrics are per request, or per GiB for [`MeshLoad::Bulk`].
 ///
 /// # Errors
-/// A request failed: the cost of the others would then be misleading.
+/// Fails if any request fails, because the cost of the remaining requests would be misleading.
 pub(super) async fn run(
     load: MeshLoad,
     target: impl Into<CallTarget>,
@@ -282,7 +281,7 @@ async fn call(load: MeshLoad, number: usize, target: &CallTarget, tally: &MeshTa
             let clock = BenchStopwatch::start();
             let mut caller = BenchCaller::call(target).await?;
             caller.exchange().await?;
-            tally.book(1, clock.elapsed());
+            tally.record(1, clock.elapsed());
         }
         return Ok(());
     }
@@ -297,7 +296,7 @@ async fn call(load: MeshLoad, number: usize, target: &CallTarget, tally: &MeshTa
                 if read == 0 {
                     bail!("the connection ended");
                 }
-                tally.book(read as u64, Duration::ZERO);
+                tally.record(read as u64, Duration::ZERO);
             }
         }
         MeshLoad::Paced {
@@ -310,17 +309,17 @@ async fn call(load: MeshLoad, number: usize, target: &CallTarget, tally: &MeshTa
             let first = each * number as u32 / connections as u32;
             let mut pacer = Pacer::start(first, each)?;
             while !tally.over.get() {
-                // Measure from the time when the request was due: one that had to wait for its predecessor is late.
+                // Measure from the scheduled time, so that the latency includes any wait for the previous request.
                 let due = pacer.tick().await?;
                 caller.exchange().await?;
-                tally.book(1, pacer.since(due));
+                tally.record(1, pacer.since(due));
             }
         }
         _ => {
             while !tally.over.get() {
                 let clock = BenchStopwatch::start();
                 caller.exchange().await?;
-                tally.book(1, clock.elapsed());
+                tally.record(1, clock.elapsed());
             }
         }
     }
@@ -332,7 +331,7 @@ async fn call(load: MeshLoad, number: usize, target: &CallTarget, tally: &MeshTa
 pub(super) struct BenchCaller {
     line: CallerConnection,
     received: Vec<u8>,
-    /// Request of HTTP/1.1.
+    /// The encoded HTTP/1.1 request.
     request: Vec<u8>,
 }
 
@@ -352,17 +351,17 @@ enum CallerConnection {
 }
 
 impl BenchCaller {
-    pub(super) async fn open(target: SocketAddr, speech: ApplicationProtocol) -> Result<Self> {
-        Self::call(&(target, speech).into()).await
+    pub(super) async fn open(target: SocketAddr, protocol: ApplicationProtocol) -> Result<Self> {
+        Self::call(&(target, protocol).into()).await
     }
 
     pub(super) async fn call(target: &CallTarget) -> Result<Self> {
-        let speech = target.speech;
+        let protocol = target.protocol;
         let stream = TcpStream::connect(target.address)
             .await
             .context("connect")?;
         stream.set_nodelay(true)?;
-        let line = match speech {
+        let line = match protocol {
             ApplicationProtocol::Bytes => CallerConnection::Bytes(stream),
             _ => {
                 let stream: Box<dyn CallerStream> = match &target.tls {
@@ -374,9 +373,9 @@ impl BenchCaller {
                         Box::new(connected.context("TLS handshake")?)
                     }
                 };
-                match speech.http() {
+                match protocol.http() {
                     Some(2) => {
-                        let is_grpc = speech == ApplicationProtocol::Grpc;
+                        let is_grpc = protocol == ApplicationProtocol::Grpc;
                         let is_secure = target.tls.is_some();
                         let caller = http2::Http2Caller::over(stream, is_grpc, is_secure);
                         CallerConnection::Two(caller.await?)
@@ -408,7 +407,8 @@ impl BenchCaller {
         Ok(stream)
     }
 
-    /// Sends one request and reads the whole response. Returns the mark of the application that sent it.
+    /// Sends one request and reads the whole response. Returns the marker byte that identifies the responding
+    /// application.
     pub(super) async fn exchange(&mut self) -> Result<u8> {
         let exchanging = async {
             match &mut self.line {
@@ -444,7 +444,7 @@ async fn exchange_http(
         let Some(body) = end_of_head(received) else {
             continue;
         };
-        // Responses of other statuses are shorter.
+        // Check the status first, because an error response may never reach the expected length.
         if !received.starts_with(b"HTTP/1.1 200") {
             bail!("{}", String::from_utf8_lossy(&received[..body]));
         }
@@ -455,7 +455,10 @@ async fn exchange_http(
 }
 
 /// Opens this many connections and sends one request over each of them.
-pub(super) async fn hold(target: SocketAddr, count: usize) -> Result<Vec<BenchCaller>> {
+pub(super) async fn open_idle_connections(
+    target: SocketAddr,
+    count: usize,
+) -> Result<Vec<BenchCaller>> {
     let mut held = Vec::with_capacity(count);
     while held.len() < count {
         let mut opening = tokio::task::JoinSet::new();

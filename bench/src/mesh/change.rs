@@ -1,9 +1,8 @@
-//! Measures configuration changes: 1,000 upstreams of one proxy switch to another endpoint while they are called.
+//! Benchmarks configuration changes: 1,000 upstreams of one proxy switch to another endpoint while they carry traffic.
+//! Any failed call fails the benchmark.
 //!
-//! Owns: the calling proxy of each system, and the callers that detect the change. Never: tolerates a failed call.
-//!
-//! weft gets the change through the interface that its agent uses too, Envoy through a cluster file that it watches.
-//! For both, the called proxies are weft's.
+//! weft's proxy receives the change through the same interface that the agent uses. Envoy receives it through a watched
+//! cluster file. In both cases, the inbound proxies are weft's.
 
 use std::cell::{Cell, RefCell};
 use std::fs;
@@ -32,16 +31,16 @@ const FIRST_PORT: u16 = 21_000;
 const CHANGES: usize = 5;
 /// Number of consecutive calls to the new endpoint after which the change counts as complete.
 const SETTLED_CALLS: usize = 200;
-/// Number of concurrent callers, which go through the upstreams in turn, and the pause between two calls.
+/// Number of concurrent callers. Together they cycle through all upstreams.
 const CALLERS: usize = 4;
 const REST: Duration = Duration::from_millis(1);
 const READY_LIMIT: Duration = Duration::from_secs(60);
 const CHANGE_LIMIT: Duration = Duration::from_secs(60);
 
-/// Measures both systems in turn.
+/// Benchmarks weft and, if requested, Envoy, one after the other.
 pub(super) async fn rows(
     plan: &MeshBenchmark,
-    site: &ProxyTestbed,
+    testbed: &ProxyTestbed,
     round: usize,
     found: MeshRowSink<'_>,
 ) {
@@ -56,33 +55,33 @@ pub(super) async fn rows(
     let turns = kinds.len();
     kinds.rotate_left((round - 1) % turns);
     for kind in kinds {
-        let figures = row(kind, site).await;
+        let figures = row(kind, testbed).await;
         found(kind.name(), format!("mesh.{ROW}"), figures);
     }
 }
 
-/// Starts two endpoints. The content of a response shows which of them sent it.
-pub(super) fn places(site: &ProxyTestbed) -> Result<(Vec<KilledOnDrop>, Vec<SocketAddr>)> {
+/// Starts two applications, each behind an inbound proxy. The content of a response identifies the application.
+pub(super) fn endpoints(testbed: &ProxyTestbed) -> Result<(Vec<KilledOnDrop>, Vec<SocketAddr>)> {
     let mut called = Vec::new();
-    let mut places = Vec::new();
+    let mut endpoints = Vec::new();
     for mark in [1, 2] {
-        let application = BenchApplication::start(mark, site.speech)?;
-        let place = SocketAddr::from((Ipv4Addr::new(127, 0, 77, 10 + mark), 20_002));
-        let mut command = pair_of(site, "called", place, application.address);
+        let application = BenchApplication::start(mark, testbed.protocol)?;
+        let endpoint = SocketAddr::from((Ipv4Addr::new(127, 0, 77, 10 + mark), 20_002));
+        let mut command = pair_of(testbed, "called", endpoint, application.address);
         let name = format!("called-{mark}");
-        called.push(KilledOnDrop(site.spawn(
+        called.push(KilledOnDrop(testbed.spawn(
             &name,
             &mut command,
             Stdio::null(),
         )?));
-        places.push(place);
+        endpoints.push(endpoint);
     }
-    Ok((called, places))
+    Ok((called, endpoints))
 }
 
-async fn row(kind: BenchProxyKind, site: &ProxyTestbed) -> Result<RowFigures> {
-    let (_called, places) = places(site)?;
-    let mut proxy = ChangingProxy::start(kind, site, &places)?;
+async fn row(kind: BenchProxyKind, testbed: &ProxyTestbed) -> Result<RowFigures> {
+    let (_called, endpoints) = endpoints(testbed)?;
+    let mut proxy = ChangingProxy::start(kind, testbed, &endpoints)?;
     let board = Rc::new(UpstreamChangeBoard::default());
     let local = LocalSet::new();
     let took = local
@@ -95,10 +94,10 @@ async fn row(kind: BenchProxyKind, site: &ProxyTestbed) -> Result<RowFigures> {
             let mut took = Vec::new();
             for change in 1..=CHANGES {
                 tokio::time::sleep(Duration::from_millis(300)).await;
-                let place = change % 2;
+                let endpoint = change % 2;
                 #[expect(clippy::cast_possible_truncation, reason = "0 or 1")]
-                board.begin(place as u8 + 1);
-                proxy.lead_to(site, place, &places)?;
+                board.begin(endpoint as u8 + 1);
+                proxy.route_to(testbed, endpoint, &endpoints)?;
                 took.push(board.settled().await?.as_secs_f64() * 1e3);
             }
             anyhow::Ok(took)
@@ -111,21 +110,21 @@ pub(super) fn entry(number: u16) -> SocketAddr {
     SocketAddr::from((Ipv4Addr::new(127, 0, 77, 10), FIRST_PORT + number))
 }
 
-/// State that the callers share.
+/// Progress of the current endpoint change, shared by all callers.
 #[derive(Default)]
 struct UpstreamChangeBoard {
     wanted: Cell<u8>,
     changed: Cell<Option<BenchStopwatch>>,
     /// Start time of the last call that still went to the old endpoint.
     last_old: Cell<Duration>,
-    /// Number of later calls that went to the new endpoint.
+    /// Number of calls that reached the new endpoint since a call last reached the old endpoint.
     new_since: Cell<usize>,
     next: Cell<u16>,
     failed: RefCell<Option<anyhow::Error>>,
 }
 
 impl UpstreamChangeBoard {
-    /// Waits until every upstream leads to the endpoint with this mark.
+    /// Waits until every upstream routes to the endpoint that responds with `mark`.
     async fn wait_all(&self, mark: u8) -> Result<()> {
         let waited = BenchStopwatch::start();
         for number in 0..UPSTREAMS {
@@ -150,7 +149,8 @@ impl UpstreamChangeBoard {
     async fn keep_calling(&self) {
         while self.failed.borrow().is_none() {
             let number = self.next.get();
-            // Avoid calling neighbours in a row: 7 and 1,000 have no common divisor, so all upstreams are reached.
+            // Step by 7 to avoid calling adjacent upstreams consecutively. 7 and 1,000 are coprime, so every upstream
+            // is reached.
             self.next.set((number + 7) % UPSTREAMS);
             let (Some(changed), wanted) = (self.changed.get(), self.wanted.get()) else {
                 return;
@@ -173,7 +173,8 @@ impl UpstreamChangeBoard {
         }
     }
 
-    /// Waits until all calls go to the new endpoint. Returns when the last call to the old one began.
+    /// Waits until all calls reach the new endpoint. Returns the time from the change to the start of the last call
+    /// that reached the old endpoint.
     async fn settled(&self) -> Result<Duration> {
         let waited = BenchStopwatch::start();
         while self.new_since.get() < SETTLED_CALLS {
@@ -196,67 +197,69 @@ async fn call(entry: SocketAddr) -> Result<u8> {
         .await
 }
 
-/// The calling proxy.
+/// The outbound proxy whose upstreams are reconfigured.
 pub(super) struct ChangingProxy {
     pub(super) process: KilledOnDrop,
     /// Standard input of weft's proxy, which receives the changes.
-    orders: Option<ChildStdin>,
+    commands: Option<ChildStdin>,
 }
 
 impl ChangingProxy {
     pub(super) fn start(
         kind: BenchProxyKind,
-        site: &ProxyTestbed,
-        places: &[SocketAddr],
+        testbed: &ProxyTestbed,
+        endpoints: &[SocketAddr],
     ) -> Result<Self> {
         if kind == BenchProxyKind::Envoy {
             fs::write(
-                site.path("clusters.json"),
-                clusters(site, places[0]).to_string(),
+                testbed.path("clusters.json"),
+                clusters(testbed, endpoints[0]).to_string(),
             )?;
-            fs::write(site.path("many.json"), many(site).to_string())?;
-            let mut command = envoy_command(site, "many.json");
-            let process = site.spawn("envoy-many", &mut command, Stdio::null())?;
+            fs::write(testbed.path("many.json"), many(testbed).to_string())?;
+            let mut command = envoy_command(testbed, "many.json");
+            let process = testbed.spawn("envoy-many", &mut command, Stdio::null())?;
             return Ok(Self {
                 process: KilledOnDrop(process),
-                orders: None,
+                commands: None,
             });
         }
-        let mut command = Command::new(&site.pair);
-        if let Some(version) = site.speech.http() {
+        let mut command = Command::new(&testbed.pair);
+        if let Some(version) = testbed.protocol.http() {
             command.env("PAIR_HTTP", version.to_string());
         }
-        command.arg("many").arg(site.dir.path());
+        command.arg("many").arg(testbed.dir.path());
         command.args([entry(0).to_string(), UPSTREAMS.to_string()]);
-        command.args(places.iter().map(ToString::to_string));
-        let mut child = site.spawn("weft-many", &mut command, Stdio::piped())?;
-        let orders = child.stdin.take();
+        command.args(endpoints.iter().map(ToString::to_string));
+        let mut child = testbed.spawn("weft-many", &mut command, Stdio::piped())?;
+        let commands = child.stdin.take();
         Ok(Self {
             process: KilledOnDrop(child),
-            orders,
+            commands,
         })
     }
 
-    pub(super) fn lead_to(
+    pub(super) fn route_to(
         &mut self,
-        site: &ProxyTestbed,
-        place: usize,
-        places: &[SocketAddr],
+        testbed: &ProxyTestbed,
+        endpoint: usize,
+        endpoints: &[SocketAddr],
     ) -> Result<()> {
-        match &mut self.orders {
-            Some(orders) => writeln!(orders, "{place}").context("send the change to the proxy"),
+        match &mut self.commands {
+            Some(commands) => {
+                writeln!(commands, "{endpoint}").context("send the change to the proxy")
+            }
             None => {
-                let next = site.path("clusters.next");
-                fs::write(&next, clusters(site, places[place]).to_string())?;
+                let next = testbed.path("clusters.next");
+                fs::write(&next, clusters(testbed, endpoints[endpoint]).to_string())?;
                 // Envoy watches the directory for a file that is moved to this name.
-                Ok(fs::rename(next, site.path("clusters.json"))?)
+                Ok(fs::rename(next, testbed.path("clusters.json"))?)
             }
         }
     }
 }
 
-/// Envoy's bootstrap configuration: static listeners, clusters from a file.
-fn many(site: &ProxyTestbed) -> Value {
+/// Returns Envoy's bootstrap configuration, with static listeners and with clusters loaded from a file.
+fn many(testbed: &ProxyTestbed) -> Value {
     let listeners = (0..UPSTREAMS).map(|number| {
         let name = format!("db-{number}");
         json!({
@@ -267,14 +270,14 @@ fn many(site: &ProxyTestbed) -> Value {
     json!({
         "node": {"id": "web", "cluster": "web"},
         "static_resources": {"listeners": listeners.collect::<Vec<_>>()},
-        "dynamic_resources": {"cds_config": {"path_config_source": {"path": site.path("clusters.json")}}}
+        "dynamic_resources": {"cds_config": {"path_config_source": {"path": testbed.path("clusters.json")}}}
     })
 }
 
-fn clusters(site: &ProxyTestbed, place: SocketAddr) -> Value {
-    let tls = envoy_tls(site, "web", Some(&db_uri()));
+fn clusters(testbed: &ProxyTestbed, endpoint: SocketAddr) -> Value {
+    let tls = envoy_tls(testbed, "web", Some(&db_uri()));
     let clusters = (0..UPSTREAMS).map(|number| {
-        let mut cluster = envoy_cluster(&format!("db-{number}"), place, Some(tls.clone()));
+        let mut cluster = envoy_cluster(&format!("db-{number}"), endpoint, Some(tls.clone()));
         cluster["@type"] = json!("type.googleapis.com/envoy.config.cluster.v3.Cluster");
         cluster
     });

@@ -1,6 +1,4 @@
-//! HTTP/2 client and server for the benchmarks, also for gRPC.
-//!
-//! Owns: one connection on either side. Never: counts or measures.
+//! HTTP/2 and gRPC client and server for the mesh benchmarks.
 
 use std::rc::Rc;
 
@@ -69,7 +67,7 @@ impl Http2Caller {
     ) -> Result<Self> {
         let (requests, connection) = h2::client::handshake(stream).await?;
         tokio::spawn(async move {
-            // Errors of the connection also appear in its requests.
+            // Ignore the result: connection errors are also reported by the requests.
             let _ = connection.await;
         });
         let uri = if is_secure {
@@ -84,7 +82,8 @@ impl Http2Caller {
         })
     }
 
-    /// Sends one request and reads the whole response. Returns the mark of the application that sent it.
+    /// Sends one request and reads the whole response. Returns the marker byte that identifies the responding
+    /// application.
     pub(super) async fn exchange(&mut self) -> Result<u8> {
         let method = if self.is_grpc {
             Method::POST

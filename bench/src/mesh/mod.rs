@@ -1,11 +1,11 @@
-//! Mesh benchmarks: a pair of proxies between a caller and an application. Compares weft with Envoy, HAProxy and
-//! Consul's built-in proxy, which all run at the same time and take turns within each row.
+//! Mesh benchmarks: a pair of proxies between a caller and an application.
 //!
-//! Owns: the rows and their order. `gateway` and `delay` have their own. Never: starts a proxy (see `proxies`), or accepts a row
-//! with failed calls.
+//! Compares weft with Envoy, HAProxy and Consul's built-in proxy. All proxies run at the same time, and each benchmark
+//! alternates between them. Any failed call fails the benchmark. `proxies` starts the proxies; `gateway` and `delay`
+//! define further benchmarks.
 //!
-//! Every proxy uses one thread for traffic (Consul's has no such setting) and certificates of the same CA. weft, Envoy
-//! and Consul verify the SPIFFE id on both sides; HAProxy can verify only the certificate chain.
+//! Every proxy uses one thread for traffic (Consul's has no such setting) and certificates from the same CA. weft,
+//! Envoy and Consul verify the SPIFFE ID on both sides; HAProxy can verify only the certificate chain.
 
 pub(crate) mod application;
 mod change;
@@ -26,7 +26,7 @@ use crate::figures::RowFigures;
 use crate::procfs;
 use crate::turns::in_turns;
 
-/// Number of idle connections in the row that measures their memory.
+/// Number of idle connections in the benchmark that measures memory per connection.
 const QUIET: usize = 2_000;
 
 /// Settings of a mesh benchmark.
@@ -34,22 +34,23 @@ const QUIET: usize = 2_000;
 pub(crate) struct MeshBenchmark {
     /// Path of the compiled example `proxy/examples/pair`.
     pub(crate) pair: PathBuf,
-    /// Path of that example in an earlier build.
+    /// Path of the `pair` example of an earlier build.
     pub(crate) earlier_pair: Option<PathBuf>,
-    /// Directory with Envoy and Consul.
+    /// Directory that contains the Envoy and Consul executables.
     pub(crate) peers: PathBuf,
-    /// Names of the proxies to compare weft with, and of its own other configurations.
+    /// Names of the other proxies and of the alternative weft configurations to measure.
     pub(crate) beside: Vec<String>,
-    /// Rows to measure, as prefixes of their names after the first dot; empty for all.
+    /// Prefixes that select the benchmarks to run, matched against the name after the first dot. An empty list selects
+    /// all.
     pub(crate) rows: Vec<String>,
-    /// Duration of each load row.
+    /// Duration of each load benchmark.
     pub(crate) time: Duration,
 }
 
-/// Receives the result of each system's row, or the error.
+/// Callback that receives the system, the benchmark name, and the metrics or error.
 pub(crate) type MeshRowSink<'f> = &'f mut dyn FnMut(&'static str, String, Result<RowFigures>);
 
-/// The order matters: memory is measured before rows that make a proxy grow.
+/// The mesh benchmarks in order. Memory is measured first, because load increases a proxy's memory usage.
 const ROWS: [(&str, ApplicationProtocol, MeshRow); 14] = [
     ("rss", ApplicationProtocol::Bytes, MeshRow::Rss),
     ("quiet.2000", ApplicationProtocol::Bytes, MeshRow::Quiet),
@@ -90,20 +91,20 @@ enum MeshRow {
     Load(MeshLoad),
 }
 
-/// Runs all rows once. Which system begins changes with `round`.
+/// Runs all mesh benchmarks once. `round` determines which system goes first.
 pub(crate) async fn round(
     plan: &MeshBenchmark,
     round: usize,
     data: &Path,
     found: MeshRowSink<'_>,
 ) -> Result<()> {
-    for speech in ApplicationProtocol::ALL {
+    for protocol in ApplicationProtocol::ALL {
         let rows: Vec<_> = ROWS
             .iter()
-            .filter(|(name, its, _)| *its == speech && plan.wants(name))
+            .filter(|(name, its, _)| *its == protocol && plan.wants(name))
             .collect();
         if !rows.is_empty() {
-            turns(plan, round, (data, speech), &rows, found).await?;
+            turns(plan, round, (data, protocol), &rows, found).await?;
         }
     }
     if plan.names(soak::ROW) {
@@ -111,22 +112,22 @@ pub(crate) async fn round(
     }
     if plan.wants(change::ROW) {
         let application = BenchApplication::start(1, ApplicationProtocol::Bytes)?;
-        let site = ProxyTestbed::new(plan, data, application)?;
-        change::rows(plan, &site, round, found).await;
+        let testbed = ProxyTestbed::new(plan, data, application)?;
+        change::rows(plan, &testbed, round, found).await;
     }
     Ok(())
 }
 
-/// Runs the rows of applications with one protocol.
+/// Runs the benchmarks for one application protocol on every selected proxy.
 async fn turns(
     plan: &MeshBenchmark,
     round: usize,
-    (data, speech): (&Path, ApplicationProtocol),
+    (data, protocol): (&Path, ApplicationProtocol),
     rows: &[&(&'static str, ApplicationProtocol, MeshRow)],
     found: MeshRowSink<'_>,
 ) -> Result<()> {
-    let application = BenchApplication::start(1, speech)?;
-    let site = ProxyTestbed::new(plan, data, application)?;
+    let application = BenchApplication::start(1, protocol)?;
+    let testbed = ProxyTestbed::new(plan, data, application)?;
     let mut pairs = Vec::new();
     for kind in BenchProxyKind::ALL {
         let is_wanted = match kind {
@@ -134,10 +135,10 @@ async fn turns(
             BenchProxyKind::WeftEarlier => plan.earlier_pair.is_some(),
             _ => plan.beside.iter().any(|name| name == kind.option()),
         };
-        if !is_wanted || !kind.carries(speech) {
+        if !is_wanted || !kind.supports(protocol) {
             continue;
         }
-        match ProxyPair::ready(kind, &site).await {
+        match ProxyPair::ready(kind, &testbed).await {
             Ok(pair) => pairs.push(pair),
             Err(error) => found(kind.name(), "mesh.start".to_owned(), Err(error)),
         }
@@ -150,12 +151,13 @@ async fn turns(
     for (name, _, row) in rows {
         let each = pairs
             .iter()
-            .map(|pair| measure(*row, pair, speech, plan.time));
+            .map(|pair| measure(*row, pair, protocol, plan.time));
         let mut results = Vec::new();
         if let MeshRow::Load(MeshLoad::Long { .. } | MeshLoad::Connect { .. }) = row {
             results = in_turns(each).await;
         } else {
-            // Requests at a fixed rate would pile up between two turns, and bulk data would fill buffers.
+            // Do not interleave these loads: fixed-rate requests would pile up between time slices, and bulk data would
+            // fill buffers.
             for one in each {
                 results.push(one.await);
             }
@@ -172,7 +174,7 @@ impl MeshBenchmark {
         crate::rows::is_wanted(row, &self.rows)
     }
 
-    /// Whether the row was requested by name. Some rows take long and run only then.
+    /// Returns whether the benchmark was explicitly selected. Long benchmarks do not run by default.
     fn names(&self, row: &str) -> bool {
         self.rows.iter().any(|wanted| row.starts_with(&**wanted))
     }
@@ -181,14 +183,14 @@ impl MeshBenchmark {
 async fn measure(
     row: MeshRow,
     pair: &ProxyPair,
-    speech: ApplicationProtocol,
+    protocol: ApplicationProtocol,
     time: Duration,
 ) -> Result<RowFigures> {
     match row {
         MeshRow::Rss => memory(&pair.pids()),
         MeshRow::Quiet => {
             let before = kib(&pair.pids())?;
-            let held = application::hold(pair.entry, QUIET).await?;
+            let held = application::open_idle_connections(pair.entry, QUIET).await?;
             tokio::time::sleep(Duration::from_millis(300)).await;
             let after = kib(&pair.pids())?;
             drop(held);
@@ -197,13 +199,13 @@ async fn measure(
             Ok(RowFigures::from([("kib_per_connection", each)]))
         }
         MeshRow::Load(load) => {
-            let figures = application::run(load, (pair.entry, speech), time, &pair.pids()).await;
+            let figures = application::run(load, (pair.entry, protocol), time, &pair.pids()).await;
             figures.with_context(|| format!("through {}", pair.kind.name()))
         }
     }
 }
 
-/// Resident and anonymous memory of all processes.
+/// Returns the total resident and anonymous memory of the processes.
 fn memory(pids: &[u32]) -> Result<RowFigures> {
     let mut anon_kib = 0;
     for pid in pids {
@@ -215,7 +217,7 @@ fn memory(pids: &[u32]) -> Result<RowFigures> {
     ]))
 }
 
-/// Resident memory of all processes, in KiB.
+/// Returns the total resident memory of the processes, in KiB.
 fn kib(pids: &[u32]) -> Result<f64> {
     let mut sum = 0;
     for pid in pids {

@@ -1,6 +1,5 @@
-//! Starts pairs of proxies that connect `web` to `db`, configures each kind, and waits until it is ready.
-//!
-//! Owns: their processes, which are killed when dropped, and their files. Never: puts load on them.
+//! Configures and starts pairs of proxies that connect `web` to `db`, and waits until they are ready. The processes are
+//! killed when dropped.
 
 use std::fs::{self, File};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -26,7 +25,7 @@ pub(super) enum BenchProxyKind {
     Weft,
     /// Both services use the same proxy.
     WeftOneNode,
-    /// A usual production configuration: failed requests in the access log, 1 % of all requests traced.
+    /// A typical production configuration, which logs failed requests and traces 1 % of all requests.
     WeftWatched,
     /// Every request is written to the access log.
     WeftAllLogged,
@@ -62,7 +61,7 @@ impl BenchProxyKind {
         }
     }
 
-    /// Its name on the command line.
+    /// Returns the name that selects this proxy on the command line.
     pub(super) fn option(self) -> &'static str {
         match self {
             Self::WeftOneNode => "one-node",
@@ -72,18 +71,18 @@ impl BenchProxyKind {
         }
     }
 
-    /// Whether the proxy supports the protocol, and the result would be of interest.
-    pub(super) fn carries(self, speech: ApplicationProtocol) -> bool {
+    /// Returns whether this proxy is benchmarked with the given protocol.
+    pub(super) fn supports(self, protocol: ApplicationProtocol) -> bool {
         match self {
             Self::Weft | Self::WeftEarlier | Self::WeftOneNode | Self::Envoy => true,
-            // Access log and traces concern HTTP requests.
-            Self::WeftWatched | Self::WeftAllLogged => speech == ApplicationProtocol::Http,
+            // Access logs and traces apply only to HTTP requests.
+            Self::WeftWatched | Self::WeftAllLogged => protocol == ApplicationProtocol::Http,
             Self::Haproxy => matches!(
-                speech,
+                protocol,
                 ApplicationProtocol::Bytes | ApplicationProtocol::Http
             ),
             // Consul's built-in proxy supports only TCP.
-            Self::Consul => speech == ApplicationProtocol::Bytes,
+            Self::Consul => protocol == ApplicationProtocol::Bytes,
         }
     }
 
@@ -92,7 +91,7 @@ impl BenchProxyKind {
     }
 }
 
-/// What all pairs share: certificates, the application, and a directory for their files.
+/// Environment shared by all proxy pairs: certificates, the application, and a working directory.
 #[derive(Debug)]
 pub(super) struct ProxyTestbed {
     pub(super) dir: TempDir,
@@ -100,7 +99,7 @@ pub(super) struct ProxyTestbed {
     earlier_pair: Option<PathBuf>,
     peers: PathBuf,
     pub(super) application: SocketAddr,
-    pub(super) speech: ApplicationProtocol,
+    pub(super) protocol: ApplicationProtocol,
 }
 
 impl ProxyTestbed {
@@ -134,7 +133,7 @@ impl ProxyTestbed {
             earlier_pair: plan.earlier_pair.clone(),
             peers: plan.peers.clone(),
             application: application.address,
-            speech: application.speech,
+            protocol: application.protocol,
         })
     }
 
@@ -180,7 +179,7 @@ pub(super) struct ProxyPair {
 
 impl ProxyPair {
     /// Starts both proxies, and waits until a call succeeds.
-    pub(super) async fn ready(kind: BenchProxyKind, site: &ProxyTestbed) -> Result<Self> {
+    pub(super) async fn ready(kind: BenchProxyKind, testbed: &ProxyTestbed) -> Result<Self> {
         let entry = kind.address(20_001);
         let between = kind.address(20_002);
         for address in [entry, between] {
@@ -193,10 +192,13 @@ impl ProxyPair {
             _control: None,
         };
         let mut commands = match kind {
-            BenchProxyKind::Weft => weft(site, entry, between),
+            BenchProxyKind::Weft => weft(testbed, entry, between),
             BenchProxyKind::WeftEarlier => {
-                let program = site.earlier_pair.as_deref().context("no earlier build")?;
-                let both = weft(site, entry, between);
+                let program = testbed
+                    .earlier_pair
+                    .as_deref()
+                    .context("no earlier build")?;
+                let both = weft(testbed, entry, between);
                 both.iter().map(|one| with_program(one, program)).collect()
             }
             BenchProxyKind::WeftWatched | BenchProxyKind::WeftAllLogged => {
@@ -205,26 +207,31 @@ impl ProxyPair {
                 } else {
                     "failures"
                 };
-                let mut both = weft(site, entry, between);
+                let mut both = weft(testbed, entry, between);
                 both.iter_mut()
                     .for_each(|one| _ = one.env("PAIR_TOLD", reported));
                 both
             }
-            BenchProxyKind::WeftOneNode => vec![pair_of(site, "both", entry, site.application)],
-            BenchProxyKind::Envoy => envoy(site, entry, between)?,
-            BenchProxyKind::Haproxy => haproxy(site, entry, between)?,
+            BenchProxyKind::WeftOneNode => {
+                vec![pair_of(testbed, "both", entry, testbed.application)]
+            }
+            BenchProxyKind::Envoy => envoy(testbed, entry, between)?,
+            BenchProxyKind::Haproxy => haproxy(testbed, entry, between)?,
             BenchProxyKind::Consul => {
-                pair._control = Some(consul_agent(site).await?);
-                consul(site, entry, between)
+                pair._control = Some(consul_agent(testbed).await?);
+                consul(testbed, entry, between)
             }
         };
         for (number, command) in commands.iter_mut().enumerate() {
             let name = format!("{}-{number}", kind.name());
-            pair.proxies
-                .push(KilledOnDrop(site.spawn(&name, command, Stdio::null())?));
+            pair.proxies.push(KilledOnDrop(testbed.spawn(
+                &name,
+                command,
+                Stdio::null(),
+            )?));
         }
         let waited = BenchStopwatch::start();
-        while let Err(error) = answered(entry, site.speech).await {
+        while let Err(error) = answered(entry, testbed.protocol).await {
             if waited.elapsed() > READY_LIMIT {
                 return Err(error.context("no answer within 30 s"));
             }
@@ -239,28 +246,28 @@ impl ProxyPair {
     }
 }
 
-async fn answered(entry: SocketAddr, speech: ApplicationProtocol) -> Result<()> {
-    let mut caller = BenchCaller::open(entry, speech).await?;
+async fn answered(entry: SocketAddr, protocol: ApplicationProtocol) -> Result<()> {
+    let mut caller = BenchCaller::open(entry, protocol).await?;
     tokio::time::timeout(TIME_LIMIT, caller.exchange()).await??;
     Ok(())
 }
 
 pub(super) fn pair_of(
-    site: &ProxyTestbed,
+    testbed: &ProxyTestbed,
     what: &str,
     listen: SocketAddr,
     to: SocketAddr,
 ) -> Command {
-    let mut command = Command::new(&site.pair);
-    command.arg(what).arg(site.dir.path());
+    let mut command = Command::new(&testbed.pair);
+    command.arg(what).arg(testbed.dir.path());
     command.args([listen.to_string(), to.to_string()]);
-    if let Some(version) = site.speech.http() {
+    if let Some(version) = testbed.protocol.http() {
         command.env("PAIR_HTTP", version.to_string());
     }
     command
 }
 
-/// The arguments and the environment of `command`, for another program.
+/// Returns a command that runs `program` with the arguments and environment of `command`.
 fn with_program(command: &Command, program: &Path) -> Command {
     let variables = command.get_envs();
     let mut other = Command::new(program);
@@ -269,30 +276,30 @@ fn with_program(command: &Command, program: &Path) -> Command {
     other
 }
 
-fn weft(site: &ProxyTestbed, entry: SocketAddr, between: SocketAddr) -> Vec<Command> {
+fn weft(testbed: &ProxyTestbed, entry: SocketAddr, between: SocketAddr) -> Vec<Command> {
     vec![
-        pair_of(site, "called", between, site.application),
-        pair_of(site, "caller", entry, between),
+        pair_of(testbed, "called", between, testbed.application),
+        pair_of(testbed, "caller", entry, between),
     ]
 }
 
-/// Envoy's configuration as Consul generates it for a service with protocol `tcp` or `http`.
-fn envoy(site: &ProxyTestbed, entry: SocketAddr, between: SocketAddr) -> Result<Vec<Command>> {
+/// Returns the commands for two Envoys, configured as Consul would for a service with protocol `tcp` or `http`.
+fn envoy(testbed: &ProxyTestbed, entry: SocketAddr, between: SocketAddr) -> Result<Vec<Command>> {
     let files = [
-        ("envoy-db.json", envoy_called(site, between)),
-        ("envoy-web.json", envoy_caller(site, entry, between)),
+        ("envoy-db.json", envoy_called(testbed, between)),
+        ("envoy-web.json", envoy_caller(testbed, entry, between)),
     ];
     let mut commands = Vec::new();
     for (file, config) in files {
-        fs::write(site.path(file), config.to_string())?;
-        commands.push(envoy_command(site, file));
+        fs::write(testbed.path(file), config.to_string())?;
+        commands.push(envoy_command(testbed, file));
     }
     Ok(commands)
 }
 
-pub(super) fn envoy_command(site: &ProxyTestbed, file: &str) -> Command {
-    let mut command = Command::new(site.envoy());
-    command.args(["-c", &site.path(file), "--concurrency", "1"]);
+pub(super) fn envoy_command(testbed: &ProxyTestbed, file: &str) -> Command {
+    let mut command = Command::new(testbed.envoy());
+    command.args(["-c", &testbed.path(file), "--concurrency", "1"]);
     command.args(["--disable-hot-restart", "-l", "warn"]);
     command
 }
@@ -301,8 +308,13 @@ pub(super) fn envoy_address(address: SocketAddr) -> serde_json::Value {
     serde_json::json!({"socket_address": {"address": address.ip().to_string(), "port_value": address.port()}})
 }
 
-/// TLS settings with the certificate of `name`; `other`: the URI required in the peer's certificate.
-pub(super) fn envoy_tls(site: &ProxyTestbed, name: &str, other: Option<&str>) -> serde_json::Value {
+/// Returns Envoy TLS settings with the certificate of `name`. `other` is the URI that the peer's certificate must
+/// contain.
+pub(super) fn envoy_tls(
+    testbed: &ProxyTestbed,
+    name: &str,
+    other: Option<&str>,
+) -> serde_json::Value {
     let expected: Vec<_> = other
         .iter()
         .map(|uri| serde_json::json!({"san_type": "URI", "matcher": {"exact": uri}}))
@@ -310,17 +322,17 @@ pub(super) fn envoy_tls(site: &ProxyTestbed, name: &str, other: Option<&str>) ->
     serde_json::json!({
         "tls_params": {"tls_maximum_protocol_version": "TLSv1_3"},
         "tls_certificates": [{
-            "certificate_chain": {"filename": site.path(&format!("{name}.pem"))},
-            "private_key": {"filename": site.path(&format!("{name}.key"))}
+            "certificate_chain": {"filename": testbed.path(&format!("{name}.pem"))},
+            "private_key": {"filename": testbed.path(&format!("{name}.key"))}
         }],
         "validation_context": {
-            "trusted_ca": {"filename": site.path("root.pem")},
+            "trusted_ca": {"filename": testbed.path("root.pem")},
             "match_typed_subject_alt_names": expected
         }
     })
 }
 
-/// A cluster with one endpoint; `tls`: settings of its transport socket.
+/// Returns an Envoy cluster with one endpoint. `tls` configures its transport socket.
 pub(super) fn envoy_cluster(
     name: &str,
     to: SocketAddr,
@@ -351,7 +363,8 @@ pub(super) fn envoy_tcp_proxy(cluster: &str) -> serde_json::Value {
     }})
 }
 
-/// Routes all requests to one cluster; `first`: an HTTP filter that runs before.
+/// Returns an HTTP connection manager that routes all requests to `cluster`. `first` is an optional filter that runs
+/// before the router.
 pub(super) fn envoy_http(cluster: &str, first: Option<serde_json::Value>) -> serde_json::Value {
     let router = serde_json::json!({"name": "envoy.filters.http.router", "typed_config": {
         "@type": "type.googleapis.com/envoy.extensions.filters.http.router.v3.Router"
@@ -374,26 +387,30 @@ pub(super) fn db_uri() -> String {
     format!("{SPIFFE}db")
 }
 
-fn envoy_caller(site: &ProxyTestbed, entry: SocketAddr, between: SocketAddr) -> serde_json::Value {
-    let tls = envoy_tls(site, "web", Some(&db_uri()));
-    let proxy = match site.speech {
+fn envoy_caller(
+    testbed: &ProxyTestbed,
+    entry: SocketAddr,
+    between: SocketAddr,
+) -> serde_json::Value {
+    let tls = envoy_tls(testbed, "web", Some(&db_uri()));
+    let proxy = match testbed.protocol {
         ApplicationProtocol::Bytes => envoy_tcp_proxy("db"),
         _ => envoy_http("db", None),
     };
-    let cluster = in_version(site.speech, envoy_cluster("db", between, Some(tls)));
+    let cluster = with_http_version(testbed.protocol, envoy_cluster("db", between, Some(tls)));
     serde_json::json!({"static_resources": {
         "listeners": [{"name": "db", "address": envoy_address(entry), "filter_chains": [{"filters": [proxy]}]}],
         "clusters": [cluster]
     }})
 }
 
-fn envoy_called(site: &ProxyTestbed, between: SocketAddr) -> serde_json::Value {
+fn envoy_called(testbed: &ProxyTestbed, between: SocketAddr) -> serde_json::Value {
     let regex = format!("^{}web$", SPIFFE.replace('.', "\\."));
     let principal =
         serde_json::json!({"authenticated": {"principal_name": {"safe_regex": {"regex": regex}}}});
     let policy = serde_json::json!({"permissions": [{"any": true}], "principals": [principal]});
     let rules = serde_json::json!({"action": "ALLOW", "policies": {"consul-intentions": policy}});
-    let filters = match site.speech {
+    let filters = match testbed.protocol {
         ApplicationProtocol::Bytes => {
             let rbac = serde_json::json!({"name": "envoy.filters.network.rbac", "typed_config": {
                 "@type": "type.googleapis.com/envoy.extensions.filters.network.rbac.v3.RBAC",
@@ -414,16 +431,19 @@ fn envoy_called(site: &ProxyTestbed, between: SocketAddr) -> serde_json::Value {
             "transport_socket": {"name": "tls", "typed_config": {
                 "@type": "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.DownstreamTlsContext",
                 "require_client_certificate": true,
-                "common_tls_context": envoy_tls(site, "db", None)
+                "common_tls_context": envoy_tls(testbed, "db", None)
             }}
         }]}],
-        "clusters": [in_version(site.speech, envoy_cluster("local_app", site.application, None))]
+        "clusters": [with_http_version(testbed.protocol, envoy_cluster("local_app", testbed.application, None))]
     }})
 }
 
-/// Adds the HTTP version as Consul does for protocols `http2` and `grpc`.
-fn in_version(speech: ApplicationProtocol, mut cluster: serde_json::Value) -> serde_json::Value {
-    if speech.http() == Some(2) {
+/// Enables HTTP/2 on the cluster for the protocols `http2` and `grpc`, as Consul does.
+fn with_http_version(
+    protocol: ApplicationProtocol,
+    mut cluster: serde_json::Value,
+) -> serde_json::Value {
+    if protocol.http() == Some(2) {
         cluster["typed_extension_protocol_options"] = serde_json::json!({
             "envoy.extensions.upstreams.http.v3.HttpProtocolOptions": {
                 "@type": "type.googleapis.com/envoy.extensions.upstreams.http.v3.HttpProtocolOptions",
@@ -434,15 +454,15 @@ fn in_version(speech: ApplicationProtocol, mut cluster: serde_json::Value) -> se
     cluster
 }
 
-fn haproxy(site: &ProxyTestbed, entry: SocketAddr, between: SocketAddr) -> Result<Vec<Command>> {
-    let root = site.path("root.pem");
-    let web = site.path("web.both");
-    let db = site.path("db.both");
+fn haproxy(testbed: &ProxyTestbed, entry: SocketAddr, between: SocketAddr) -> Result<Vec<Command>> {
+    let root = testbed.path("root.pem");
+    let web = testbed.path("web.both");
+    let db = testbed.path("db.both");
     let sides = [
         (
             "haproxy-db.cfg",
             format!("bind {between} ssl crt {db} ca-file {root} verify required"),
-            format!("server application {}", site.application),
+            format!("server application {}", testbed.application),
         ),
         (
             "haproxy-web.cfg",
@@ -450,7 +470,7 @@ fn haproxy(site: &ProxyTestbed, entry: SocketAddr, between: SocketAddr) -> Resul
             format!("server db {between} ssl crt {web} ca-file {root} verify required"),
         ),
     ];
-    let mode = match site.speech {
+    let mode = match testbed.protocol {
         ApplicationProtocol::Bytes => "tcp",
         _ => "http\n  http-reuse always",
     };
@@ -459,32 +479,32 @@ fn haproxy(site: &ProxyTestbed, entry: SocketAddr, between: SocketAddr) -> Resul
         let text = format!(
             "global\n  nbthread 1\n  maxconn 9000\ndefaults\n  mode {mode}\n  timeout connect 5s\n  timeout client 1h\n  timeout server 1h\nlisten mesh\n  {bind}\n  {server}\n"
         );
-        fs::write(site.path(file), text)?;
+        fs::write(testbed.path(file), text)?;
         let mut command = Command::new("haproxy");
         // Debian installs haproxy in /usr/sbin, which is not in every user's PATH.
         let path = std::env::var("PATH").unwrap_or_default() + ":/usr/sbin";
         command
             .env("PATH", path)
-            .args(["-db", "-f", &site.path(file)]);
+            .args(["-db", "-f", &testbed.path(file)]);
         commands.push(command);
     }
     Ok(commands)
 }
 
-fn consul_binary(site: &ProxyTestbed) -> PathBuf {
-    site.peers.join("consul/usr/bin/consul")
+fn consul_binary(testbed: &ProxyTestbed) -> PathBuf {
+    testbed.peers.join("consul/usr/bin/consul")
 }
 
 /// Starts a Consul agent, which provides certificates and intentions to Consul's proxies. Its CPU time is not counted.
-async fn consul_agent(site: &ProxyTestbed) -> Result<KilledOnDrop> {
+async fn consul_agent(testbed: &ProxyTestbed) -> Result<KilledOnDrop> {
     let address = BenchProxyKind::Consul.address(8_500);
     let ip = address.ip();
-    let mut command = Command::new(consul_binary(site));
+    let mut command = Command::new(consul_binary(testbed));
     command.args(["agent", "-dev", "-log-level=warn"]);
     command.args([&format!("-bind={ip}"), &format!("-client={ip}")]);
     command.args(["-grpc-port=-1", "-dns-port=-1"]);
     command.args(["-hcl", "limits { http_max_conns_per_client = 15000 }"]);
-    let agent = KilledOnDrop(site.spawn("consul-agent", &mut command, Stdio::null())?);
+    let agent = KilledOnDrop(testbed.spawn("consul-agent", &mut command, Stdio::null())?);
     let waited = BenchStopwatch::start();
     for name in ["web", "db"] {
         let body = format!(r#"{{"Name":"{name}","Port":1,"Address":"127.0.0.1"}}"#);
@@ -502,10 +522,10 @@ async fn consul_agent(site: &ProxyTestbed) -> Result<KilledOnDrop> {
     Ok(agent)
 }
 
-fn consul(site: &ProxyTestbed, entry: SocketAddr, between: SocketAddr) -> Vec<Command> {
+fn consul(testbed: &ProxyTestbed, entry: SocketAddr, between: SocketAddr) -> Vec<Command> {
     let agent = format!("-http-addr={}", BenchProxyKind::Consul.address(8_500));
     let proxy = |arguments: &[&str]| {
-        let mut command = Command::new(consul_binary(site));
+        let mut command = Command::new(consul_binary(testbed));
         command.args(["connect", "proxy", &agent, "-log-level=warn"]);
         command.args(arguments);
         command
@@ -513,7 +533,7 @@ fn consul(site: &ProxyTestbed, entry: SocketAddr, between: SocketAddr) -> Vec<Co
     vec![
         proxy(&[
             "-service=db",
-            &format!("-service-addr={}", site.application),
+            &format!("-service-addr={}", testbed.application),
             &format!("-listen={between}"),
             "-register",
         ]),

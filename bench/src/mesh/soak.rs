@@ -1,6 +1,6 @@
-//! Sends requests continuously while the configuration changes: none may fail.
+//! Sends requests continuously while the configuration changes, and fails if any request fails.
 //!
-//! Owns: this row, which runs only on request: `--rows soak --seconds 100`. Never: tolerates a failed request.
+//! This benchmark runs only when selected: `--rows soak --seconds 100`.
 
 use std::path::Path;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::Result;
 
 use super::application::{self, ApplicationProtocol, BenchApplication, BenchCaller, MeshLoad};
-use super::change::{ChangingProxy, entry, places};
+use super::change::{ChangingProxy, endpoints, entry};
 use super::proxies::{BenchProxyKind, ProxyTestbed};
 use super::{MeshBenchmark, MeshRowSink};
 use crate::figures::RowFigures;
@@ -21,17 +21,17 @@ const READY_LIMIT: Duration = Duration::from_secs(30);
 /// Switches a thousand upstreams to another endpoint every two seconds, while one of them is under full load.
 pub(super) async fn row(plan: &MeshBenchmark, data: &Path, found: MeshRowSink<'_>) -> Result<()> {
     let application = BenchApplication::start(1, ApplicationProtocol::Http)?;
-    let site = ProxyTestbed::new(plan, data, application)?;
-    found("weft", format!("mesh.{ROW}"), measure(plan, &site).await);
+    let testbed = ProxyTestbed::new(plan, data, application)?;
+    found("weft", format!("mesh.{ROW}"), measure(plan, &testbed).await);
     Ok(())
 }
 
-async fn measure(plan: &MeshBenchmark, site: &ProxyTestbed) -> Result<RowFigures> {
-    let (called, places) = places(site)?;
-    let mut proxy = ChangingProxy::start(BenchProxyKind::Weft, site, &places)?;
+async fn measure(plan: &MeshBenchmark, testbed: &ProxyTestbed) -> Result<RowFigures> {
+    let (called, endpoints) = endpoints(testbed)?;
+    let mut proxy = ChangingProxy::start(BenchProxyKind::Weft, testbed, &endpoints)?;
     let waited = BenchStopwatch::start();
     let answered = async || {
-        let mut caller = BenchCaller::open(entry(0), site.speech).await?;
+        let mut caller = BenchCaller::open(entry(0), testbed.protocol).await?;
         caller.exchange().await
     };
     while let Err(error) = answered().await {
@@ -43,7 +43,7 @@ async fn measure(plan: &MeshBenchmark, site: &ProxyTestbed) -> Result<RowFigures
     let mut pids: Vec<u32> = called.iter().map(|one| one.0.id()).collect();
     pids.push(proxy.process.0.id());
     let load = MeshLoad::Long { connections: 16 };
-    let target = (entry(0), site.speech);
+    let target = (entry(0), testbed.protocol);
     let loading = application::run(load, target, plan.time, &pids);
     tokio::pin!(loading);
     let mut changes = 0;
@@ -52,7 +52,7 @@ async fn measure(plan: &MeshBenchmark, site: &ProxyTestbed) -> Result<RowFigures
             figures = &mut loading => break figures?,
             () = tokio::time::sleep(CHANGE_EVERY) => {
                 changes += 1;
-                proxy.lead_to(site, changes % 2, &places)?;
+                proxy.route_to(testbed, changes % 2, &endpoints)?;
             }
         }
     };

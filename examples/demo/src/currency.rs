@@ -15,7 +15,7 @@ use tonic_prost::ProstCodec;
 
 const PATH: &str = "/demo.Currency/Convert";
 
-/// An amount in US cents, and the currency to convert it to.
+/// An amount in US cents, and the target currency.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub(crate) struct Amount {
     #[prost(uint64, tag = "1")]
@@ -83,7 +83,7 @@ pub(crate) async fn serve(listen: SocketAddr) -> Result<()> {
     Ok(serving.await?)
 }
 
-/// Converts an amount in US cents.
+/// Calls the `currency` service to convert an amount in US cents, and returns the formatted price.
 pub(crate) async fn price(address: &str, cents: u64, currency: &str) -> Result<String> {
     let channel = Endpoint::from_shared(format!("http://{address}"))?.connect_lazy();
     let mut grpc = tonic::client::Grpc::new(channel);

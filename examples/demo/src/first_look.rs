@@ -21,7 +21,7 @@ pub(crate) async fn hello(listen: SocketAddr, name: &'static str) -> Result<()> 
     http::serve(listen, greet).await
 }
 
-/// Prints the status of the response, a proxy's reason, and the body.
+/// Requests `url`, and prints the status, the `x-weft-reason` header if present, and the body.
 pub(crate) async fn get(url: &str) -> Result<()> {
     let rest = url.strip_prefix("http://");
     let rest = rest.with_context(|| format!("{url:?} does not begin with http://"))?;
@@ -51,7 +51,7 @@ pub(crate) fn lookup(server: SocketAddr, name: &str) -> Result<()> {
     Ok(())
 }
 
-/// Prints, for each wanted port, the first one from there on that is free for TCP and UDP.
+/// For each port in `wanted`, prints the lowest port at or above it that is free for both TCP and UDP.
 pub(crate) fn free_ports(wanted: &[&str]) -> Result<()> {
     let mut found = Vec::new();
     for first in wanted {

@@ -15,7 +15,7 @@ use tokio::task::LocalSet;
 
 const TIME_LIMIT: Duration = Duration::from_secs(12);
 
-/// A response. `reason` is set if a proxy generated it, and `kind` is its content type.
+/// An HTTP response. `reason` is set if a proxy generated the response, and `kind` is the content type.
 #[derive(Clone, Debug)]
 pub(crate) struct DemoResponse {
     pub(crate) status: u16,
@@ -39,7 +39,7 @@ impl DemoResponse {
     }
 }
 
-/// Serves requests forever; `answer` gets the path.
+/// Serves requests forever. `answer` maps the request path to a response.
 pub(crate) async fn serve(
     listen: SocketAddr,
     answer: impl AsyncFn(String) -> DemoResponse + 'static,
@@ -112,7 +112,7 @@ pub(crate) async fn request(
         tokio::pin!(answering);
         tokio::select! {
             answer = &mut answering => answer,
-            // The connection usually ends only after the response.
+            // If the connection closes first, finish reading the response that it has already delivered.
             _ = connection => answering.await,
         }
     };

@@ -1,9 +1,8 @@
-//! The demo's shop: `web` calls `api`, which calls `payments`, `stock` and `currency`. None of them knows about the
-//! mesh: each calls the others by name and port.
+//! The demo shop: `web` calls `api`, which calls `payments`, `stock` and `currency`.
 //!
-//! Owns: the code of each service, a customer who orders all the time, the message after the start, and the connection to a
-//! second cluster.
-//! Never: retries, encrypts or balances load: the demo shows that weft does it.
+//! The services are unaware of the mesh, and call each other by name and port. They do not retry, encrypt or balance
+//! load, because the demo shows that weft does so. This program also contains a simulated customer, the welcome
+//! message, and the peering with a second cluster.
 #![forbid(unsafe_code)]
 
 mod currency;
@@ -22,7 +21,7 @@ const USAGE: &str = "usage: weft-demo web LISTEN API STOCK | api LISTEN PAYMENTS
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<()> {
-    // They are needed until the program ends.
+    // Leak the arguments, because they are needed until the program exits.
     let words: Vec<&'static str> = std::env::args().skip(1).map(|word| &*word.leak()).collect();
     match *words {
         ["web", listen, api, stock] => {

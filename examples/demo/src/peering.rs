@@ -1,7 +1,8 @@
-//! Peers the shop's cluster, `home`, with a second one, `away`, by the commands that an operator would type.
+//! Peers the shop's cluster, `home`, with a second cluster, `away`, by printing and running the commands that an
+//! operator would type.
 //!
-//! Owns: the order of the commands, which it prints. Their files are in `config/peering/`.
-//! Never: waits for anything but the start of the second cluster and the first import.
+//! The commands' files are in `config/peering/`. The only waits are for the second cluster to start and for the first
+//! service to be imported.
 
 use std::io::Write as _;
 use std::process::{Command, Stdio};
@@ -11,7 +12,7 @@ use anyhow::{Context as _, Result, bail};
 use crate::http::get;
 use crate::welcome::until;
 
-/// The program in the container.
+/// Path of the weft executable in the container.
 const WEFT: &str = "/weft";
 const TOKEN: &str = "peering generate-token -name=home";
 const IMPORTED: &str = "/v1/health/service/payments?peer=away&passing";
@@ -54,7 +55,7 @@ pub(crate) async fn connect(home: &str, away: &str) -> Result<()> {
     Ok(())
 }
 
-/// Runs a command with an agent, and returns its output.
+/// Runs a weft CLI command against `agent`, and returns its output.
 fn weft(agent: &str, arguments: &str, input: &str) -> Result<String> {
     let mut command = Command::new(WEFT);
     command

@@ -10,7 +10,7 @@ use crate::{currency, http};
 
 const PAGE: &str = include_str!("page.html");
 
-/// The web page and its data: an order through the whole shop, and a call that an intention denies.
+/// The `web` service. Serves the page, places orders through `api`, and makes one call that an intention denies.
 pub(crate) async fn web(path: &str, api: &str, stock: &str) -> DemoResponse {
     match path {
         "/" => DemoResponse {
@@ -19,20 +19,20 @@ pub(crate) async fn web(path: &str, api: &str, stock: &str) -> DemoResponse {
             kind: "text/html; charset=utf-8",
             body: PAGE.to_owned(),
         },
-        "/order" => passed_on(get(api, "/order").await),
+        "/order" => relay(get(api, "/order").await),
         // `web` may not call `stock`, so the mesh denies this call.
         "/peek" => {
-            let answer = seen(get(stock, "/left").await);
+            let answer = summary(get(stock, "/left").await);
             DemoResponse::json(200, &answer)
         }
-        _ => nothing(path),
+        _ => default_response(path),
     }
 }
 
-/// Handles an order, which needs all three services.
+/// The `api` service. Handles an order by calling `payments`, `stock` and `currency`.
 pub(crate) async fn api(path: &str, called: [&str; 3]) -> DemoResponse {
     if path != "/order" {
-        return nothing(path);
+        return default_response(path);
     }
     let [payments, stock, currency] = called;
     let (payment, left, price) = tokio::join!(
@@ -44,16 +44,16 @@ pub(crate) async fn api(path: &str, called: [&str; 3]) -> DemoResponse {
         Ok(price) => json!({"status": 200, "price": price}),
         Err(error) => json!({"status": 503, "error": error.to_string()}),
     };
-    let parts = [seen(payment), seen(left), price];
-    let is_well = parts.iter().all(|part| part["status"] == 200);
+    let parts = [summary(payment), summary(left), price];
+    let is_success = parts.iter().all(|part| part["status"] == 200);
     let [payment, left, price] = parts;
     let order = json!({"payments": payment, "stock": left, "currency": price});
-    DemoResponse::json(if is_well { 200 } else { 502 }, &order)
+    DemoResponse::json(if is_success { 200 } else { 502 }, &order)
 }
 
 /// The payment service. Its second version fails every 20th payment.
 pub(crate) fn payments(path: &str, version: &str) -> DemoResponse {
-    let fails = version == "v2" && path == "/pay" && is_its_turn(20);
+    let fails = version == "v2" && path == "/pay" && is_nth_call(20);
     if fails {
         DemoResponse::json(
             500,
@@ -66,23 +66,23 @@ pub(crate) fn payments(path: &str, version: &str) -> DemoResponse {
 
 /// The stock service. Every fifth call is slow.
 pub(crate) async fn stock(path: &str) -> DemoResponse {
-    if path == "/left" && is_its_turn(5) {
+    if path == "/left" && is_nth_call(5) {
         tokio::time::sleep(Duration::from_millis(150)).await;
     }
     DemoResponse::json(200, &json!({"left": 42}))
 }
 
-/// Whether this is one of every `every` calls.
-fn is_its_turn(every: u32) -> bool {
+/// Returns true on every `every`-th call.
+fn is_nth_call(every: u32) -> bool {
     static CALLS: AtomicU32 = AtomicU32::new(0);
     CALLS.fetch_add(1, Relaxed) % every == every - 1
 }
 
-fn nothing(path: &str) -> DemoResponse {
+fn default_response(path: &str) -> DemoResponse {
     DemoResponse::json(200, &json!({"path": path, "status": "well"}))
 }
 
-fn passed_on(answer: anyhow::Result<DemoResponse>) -> DemoResponse {
+fn relay(answer: anyhow::Result<DemoResponse>) -> DemoResponse {
     match answer {
         Ok(answer) => DemoResponse {
             kind: "application/json",
@@ -92,19 +92,19 @@ fn passed_on(answer: anyhow::Result<DemoResponse>) -> DemoResponse {
     }
 }
 
-/// A service's response as a part of the order's JSON.
-fn seen(answer: anyhow::Result<http::DemoResponse>) -> Value {
+/// Converts a service's response or error into a JSON object for the order.
+fn summary(answer: anyhow::Result<http::DemoResponse>) -> Value {
     match answer {
         Ok(answer) => {
-            let mut seen = answer.value();
-            if !seen.is_object() {
-                seen = json!({"text": answer.body.trim()});
+            let mut summary = answer.value();
+            if !summary.is_object() {
+                summary = json!({"text": answer.body.trim()});
             }
-            seen["status"] = answer.status.into();
+            summary["status"] = answer.status.into();
             if !answer.reason.is_empty() {
-                seen["reason"] = answer.reason.into();
+                summary["reason"] = answer.reason.into();
             }
-            seen
+            summary
         }
         Err(error) => json!({"status": 503, "error": error.to_string()}),
     }

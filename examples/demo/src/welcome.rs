@@ -1,4 +1,4 @@
-//! Configures the mesh for the shop, waits until the shop works, and prints what to try.
+//! Configures the mesh for the shop, waits until an order succeeds, and prints the welcome message.
 
 use std::time::Duration;
 
@@ -10,8 +10,8 @@ use crate::http::{get, request};
 const ENTRIES: &str = include_str!("../config/entries.json");
 const SERVICES: [&str; 5] = ["web", "api", "payments", "stock", "currency"];
 const SHOP: &str = "the shop did not start";
-const REST: Duration = Duration::from_millis(200);
-/// Number of attempts; with the pauses, about two minutes.
+const PAUSE: Duration = Duration::from_millis(200);
+/// Maximum number of attempts, which take about two minutes in total.
 const TRIES: u32 = 600;
 
 pub(crate) async fn greet(agent: &str, web: &str) -> Result<()> {
@@ -23,7 +23,7 @@ pub(crate) async fn greet(agent: &str, web: &str) -> Result<()> {
         })
         .await?;
     }
-    // An earlier order would fail, and leave a warning in the proxy's log.
+    // Wait until all services are healthy. An order sent earlier would fail and leave a warning in the proxy's log.
     for service in SERVICES {
         let path = format!("/v1/health/connect/{service}");
         until(SHOP, async || matches!(get(agent, &path).await, Ok(answer) if answer.body.contains("passing") && !answer.body.contains("critical"))).await?;
@@ -37,13 +37,13 @@ pub(crate) async fn greet(agent: &str, web: &str) -> Result<()> {
     Ok(())
 }
 
-/// Waits until `look` returns true. `failure`: what the error says if it does not.
-pub(crate) async fn until(failure: &str, mut look: impl AsyncFnMut() -> bool) -> Result<()> {
+/// Polls until `condition` returns true. On timeout, returns an error that starts with `failure`.
+pub(crate) async fn until(failure: &str, mut condition: impl AsyncFnMut() -> bool) -> Result<()> {
     for _ in 0..TRIES {
-        if look().await {
+        if condition().await {
             return Ok(());
         }
-        tokio::time::sleep(REST).await;
+        tokio::time::sleep(PAUSE).await;
     }
     bail!("{failure} within two minutes; see docker compose logs");
 }

@@ -1,6 +1,7 @@
-//! An agent at each end of the link: the near one runs the caller's sidecar, the far one those of the services and a gateway.
+//! Starts an agent at each end of the link, and configures the routes between them.
 //!
-//! Owns: both processes, which are killed when dropped, and the addresses of each route. Never: puts load on them.
+//! The near agent runs the caller's sidecar. The far agent runs the services' sidecars and a gateway. Both processes
+//! are killed when dropped.
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -21,10 +22,10 @@ use crate::stopwatch::BenchStopwatch;
 const READY_LIMIT: Duration = Duration::from_secs(60);
 const ATTEMPT_LIMIT: Duration = Duration::from_secs(10);
 
-/// A way through the mesh from a near client to a far application.
+/// A route through the mesh from a client at the near end of the link to an application at the far end.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct FarRoute {
-    /// For a route through sidecars, also the name and the protocol of its service.
+    /// Name of the route. For a sidecar route, this is also the name and the protocol of the service.
     pub(super) name: &'static str,
     pub(super) protocol: TransferProtocol,
     pub(super) entry: (Ipv4Addr, u16),
@@ -50,7 +51,7 @@ const fn sidecars(name: &'static str, protocol: TransferProtocol, port: u16) -> 
     }
 }
 
-/// Starts both agents, and waits until every route answers.
+/// Starts both agents, and waits until a request succeeds on every route.
 pub(super) async fn start(weft: &Path, folder: &Path) -> Result<[Process; 2]> {
     let near = spawn(weft, folder, "near", near_settings())?;
     let far = in_namespace(FAR_NAMESPACE, || spawn(weft, folder, "far", far_settings()))??;
@@ -64,7 +65,7 @@ pub(super) async fn start(weft: &Path, folder: &Path) -> Result<[Process; 2]> {
 fn spawn(weft: &Path, folder: &Path, node: &str, mut settings: Value) -> Result<Process> {
     settings["node_name"] = node.into();
     settings["data_dir"] = json!(folder.join(node));
-    // This concerns only the agents' own traffic: proxies always use mutual TLS.
+    // This setting affects only traffic between agents. Proxies always use mutual TLS.
     settings["allow_unencrypted"] = true.into();
     settings["proxy"] = json!({"in_process": true});
     let file = folder.join(format!("{node}.json"));
@@ -98,7 +99,7 @@ fn far_settings() -> Value {
 }
 
 fn config_entries() -> Vec<Value> {
-    // An upload without end never gets a response, so it must not time out.
+    // Set a long request timeout, because an endless upload never gets a response.
     let mut entries = Vec::from(SIDECARS.map(|FarRoute { name, .. }| {
         json!({"Kind": "service-defaults", "Name": name, "Protocol": name, "LocalRequestTimeoutMs": 3_600_000})
     }));

@@ -1,6 +1,6 @@
-//! A second network namespace, behind a link with delay and an optional rate limit.
+//! Creates a second network namespace behind a link with added latency and an optional rate limit.
 //!
-//! Owns: that namespace, and the process that forwards its packets (`link.py`). Never: changes the machine's network.
+//! A child process (`link.py`) forwards the packets. The host's network is not modified.
 
 use std::net::Ipv4Addr;
 use std::path::Path;
@@ -15,14 +15,14 @@ use weft_harness::wait::within;
 pub(super) const NEAR: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
 pub(super) const FAR: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 2);
 pub(super) const FAR_NAMESPACE: &str = "far";
-/// Environment variable of the process that runs in its own namespaces.
+/// Environment variable that is set when the process is already running inside its own namespaces.
 const INSIDE: &str = "WEFT_BENCH_INSIDE_NAMESPACES";
 const START_LIMIT: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct LinkSettings {
     pub(super) round_trip: Duration,
-    /// Limit of the direction from far to near.
+    /// Bandwidth limit from the far end to the near end.
     pub(super) megabits_per_second: Option<u32>,
 }
 
@@ -66,12 +66,13 @@ impl FarLink {
 
 impl Drop for FarLink {
     fn drop(&mut self) {
-        // If the namespace remains, the start of the next link reports it.
+        // Ignore errors: if the namespace is not deleted, starting the next link fails and reports it.
         let _ = ip(&format!("netns delete {FAR_NAMESPACE}"));
     }
 }
 
-/// Runs this program again with a network and processes of its own, and returns its exit code. Returns `None` in that run.
+/// Re-executes this program in new network and PID namespaces, and returns the child's exit code. Returns `None` when
+/// called in the child.
 pub(crate) fn rerun_in_own_network() -> Result<Option<ExitCode>> {
     if std::env::var_os(INSIDE).is_some() {
         netns::prepare()?;

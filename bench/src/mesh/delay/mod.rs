@@ -1,7 +1,7 @@
-//! Benchmarks on a link with delay: bulk transfers, and small requests beside downloads. Each row is compared with a
-//! direct connection over the same link.
+//! Benchmarks on a high-latency link: bulk transfers, and small requests during downloads.
 //!
-//! Owns: the rows, their order and their figures. Never: accepts a row in which a transfer or a request has failed.
+//! Each result is compared with a direct connection over the same link. A benchmark fails if any transfer or request
+//! fails.
 
 mod agents;
 pub(crate) mod link;
@@ -32,9 +32,9 @@ const LINKS: [(&str, LinkSettings, &[FarLoad]); 3] = [
     ("80ms", link_with(80, None), BULK),
     ("20mbit", link_with(10, Some(20)), &[FarLoad::Small]),
 ];
-/// Time in which windows grow and queues fill, before a measurement.
+/// Warm-up period before a measurement, during which flow control windows grow and queues fill.
 const WARM_UP: Duration = Duration::from_secs(2);
-/// Time by which a row may exceed its duration.
+/// Maximum time by which a benchmark may exceed its configured duration.
 const OVERRUN_LIMIT: Duration = Duration::from_secs(30);
 
 const fn link_with(round_trip_ms: u64, megabits_per_second: Option<u32>) -> LinkSettings {
@@ -48,7 +48,7 @@ const fn link_with(round_trip_ms: u64, megabits_per_second: Option<u32>) -> Link
 enum FarLoad {
     Download,
     Upload,
-    /// Small requests, one after the other, beside four downloads.
+    /// Sequential small requests, concurrent with four downloads.
     Small,
 }
 
@@ -60,11 +60,12 @@ struct DelayRow {
 
 struct FarMeasurement {
     mib_per_s: f64,
-    /// Median time of the small requests, if there are any.
+    /// Median latency of the small requests, if the load has any.
     p50_us: Option<f64>,
 }
 
-/// Runs all rows once. The process must have a network of its own: see [`link::rerun_in_own_network`].
+/// Runs all high-latency benchmarks once. The process must be in its own network namespace: see
+/// [`link::rerun_in_own_network`].
 pub(crate) async fn round(
     plan: &MeshBenchmark,
     weft: &BenchSystem,
@@ -86,7 +87,8 @@ pub(crate) async fn round(
 fn rows_of(link: &str, loads: &[FarLoad]) -> Vec<DelayRow> {
     let mut rows = Vec::new();
     for &load in loads {
-        // The clients of a gateway share no connection on the link, so it cannot delay their small requests there.
+        // Skip the gateway for small requests. Its clients do not share a connection over the link, so downloads cannot
+        // cause head-of-line blocking.
         let gateway = (load != FarLoad::Small).then_some(GATEWAY);
         for route in SIDECARS.into_iter().chain(gateway) {
             let name = format!("{link}.{load:?}.{}", route.name).to_lowercase();
@@ -96,7 +98,7 @@ fn rows_of(link: &str, loads: &[FarLoad]) -> Vec<DelayRow> {
     rows
 }
 
-/// Each link gets new agents, so that no tunnel has adapted to another link.
+/// Runs `rows` over one link. Starts new agents, so that no tunnel is still tuned to the previous link.
 async fn run_on_link(
     link: LinkSettings,
     rows: &[DelayRow],
@@ -175,7 +177,8 @@ async fn measure(
     }
 }
 
-/// Each request has a new connection. A single one might stay on a thread of the proxy that carries no download.
+/// Returns the median latency of small requests. Each request uses a new connection, because a single connection might
+/// stay on a proxy thread that carries no download.
 async fn median_request_us(
     connect: impl AsyncFn() -> Result<TransferClient>,
     time: Duration,

@@ -1,7 +1,7 @@
-//! A client and a server for downloads and uploads without end, and for small requests, in HTTP/1.1 and HTTP/2.
+//! An HTTP/1.1 and HTTP/2 client and server for endless downloads, endless uploads and small requests.
 //!
-//! Owns: their connections, and the count of received bytes. Never: limits a transfer by its own HTTP/2 windows, as the
-//! defaults of common servers do: a slow direct connection would flatter every proxy.
+//! The HTTP/2 windows are large enough that they never limit a transfer. The defaults of common servers would slow down
+//! the direct connection, and make every proxy look better in comparison.
 
 use std::future::poll_fn;
 use std::net::SocketAddr;
@@ -23,7 +23,7 @@ const WINDOW_BYTES: u32 = 64 << 20;
 const ENDLESS_BYTES: u64 = 1 << 40;
 static BLOCK: [u8; 256 << 10] = [0; 256 << 10];
 
-/// Bytes of transfers that have arrived, at clients and servers together.
+/// Total number of body bytes received by the clients and the servers.
 pub(super) type ReceivedBytes = Arc<AtomicUsize>;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,13 +35,13 @@ pub(super) enum TransferProtocol {
 impl TransferProtocol {
     pub(super) const ALL: [Self; 2] = [Self::Http1, Self::Http2];
 
-    /// Port of the server.
+    /// Returns the port of the server for this protocol.
     pub(super) const fn port(self) -> u16 {
         9_001 + self as u16
     }
 }
 
-/// One connection. A transfer returns only with an error; dropping it closes the connection.
+/// A client connection. Transfers run until they fail, and dropping the client closes the connection.
 pub(super) enum TransferClient {
     Http1(BufReader<TcpStream>),
     Http2 {
@@ -103,7 +103,8 @@ impl TransferClient {
     }
 }
 
-/// Serves until it is dropped. Errors of connections are left to their clients, which end every transfer by leaving.
+/// Serves connections until the future is dropped. Connection errors are ignored, because clients end every transfer by
+/// disconnecting.
 pub(super) async fn serve(
     listener: TcpListener,
     protocol: TransferProtocol,

@@ -1,8 +1,8 @@
-//! Measures a gateway that a weft agent configures: its memory in a cluster with many services, and requests while routes
-//! are added.
+//! Benchmarks a gateway that a weft agent configures: its memory in a cluster with many services, and its request
+//! latency while routes are added.
 //!
-//! Owns: the cluster of one server, whose agent runs the gateway and the service behind it, and the config entries.
-//! Never: accepts a failed request.
+//! The cluster has one server, whose agent runs both the gateway and the backend service. Any failed request fails the
+//! benchmark.
 
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -14,24 +14,24 @@ use serde_json::{Value, json};
 
 use super::super::application::{self, ApplicationProtocol, BenchCaller, CallTarget};
 use super::super::proxies::ProxyTestbed;
-use super::{PACED, memory, outside};
+use super::{PACED, external_client_target, memory};
 use crate::cluster::{BenchCluster, BenchSystem};
 use crate::figures::{RowFigures, percentile};
 use crate::http::{self, BenchConnection};
 use crate::stopwatch::BenchStopwatch;
 
-/// Row with the memory of the process that runs the gateway.
+/// Name of the benchmark that measures the memory of the gateway process.
 pub(super) const SERVICES: &str = "services.10000";
-/// Row with one more route every second.
+/// Name of the benchmark that adds one route per second under load.
 pub(super) const ROUTES: &str = "routes.1000";
 const SERVICE_COUNT: usize = 10_000;
 pub(super) const FEW_ROUTES: usize = 50;
 const MANY_ROUTES: usize = 1_000;
 const CHANGE_EVERY: Duration = Duration::from_secs(1);
 const READY_LIMIT: Duration = Duration::from_secs(60);
-/// Time for a new route to take effect.
+/// Maximum time for a new route to take effect.
 const CHANGE_LIMIT: Duration = Duration::from_secs(10);
-/// Ports of the gateway, and of the proxy beside the application.
+/// Port on which the gateway listens.
 const GATEWAY_PORT: u16 = 20_443;
 const SIDECAR_PORT: u16 = 21_000;
 
@@ -42,10 +42,10 @@ struct AgentWithGateway {
     address: IpAddr,
 }
 
-/// Measures one of the two rows.
+/// Runs the benchmark `row`, which is either `SERVICES` or `ROUTES`.
 pub(super) async fn measure(
     row: &str,
-    site: &ProxyTestbed,
+    testbed: &ProxyTestbed,
     (weft, hosts): (&BenchSystem, &[IpAddr]),
     (data, time): (&Path, Duration),
 ) -> Result<RowFigures> {
@@ -55,7 +55,7 @@ pub(super) async fn measure(
         address: hosts[0],
         cluster,
     };
-    agent.start_service(site).await?;
+    agent.start_service(testbed).await?;
     if row == SERVICES {
         agent.register_services().await?;
     }
@@ -66,10 +66,10 @@ pub(super) async fn measure(
     for number in 0..routes {
         agent.add_route(number).await?;
     }
-    agent.start_gateway(site).await?;
+    agent.start_gateway(testbed).await?;
     let entry = SocketAddr::new(agent.address, GATEWAY_PORT);
-    let target = outside(site, entry, ApplicationProtocol::Http)?;
-    // The last route is known only after all others.
+    let target = external_client_target(testbed, entry, ApplicationProtocol::Http)?;
+    // Wait for the last route only, because it takes effect after all the other routes.
     wait_for(&target, routes - 1, READY_LIMIT).await?;
     let pid = agent.gateway_pid().await?;
     if row == SERVICES {
@@ -112,8 +112,8 @@ impl AgentWithGateway {
     }
 
     /// Registers the service `db` with its proxy.
-    async fn start_service(&mut self, site: &ProxyTestbed) -> Result<()> {
-        let application = site.application;
+    async fn start_service(&mut self, testbed: &ProxyTestbed) -> Result<()> {
+        let application = testbed.application;
         let address = application.ip();
         let port = application.port();
         let settings = json!({"Kind": "service-defaults", "Name": "db", "Protocol": "http"});
@@ -160,11 +160,11 @@ impl AgentWithGateway {
         self.put("/v1/config", &route).await
     }
 
-    async fn start_gateway(&mut self, site: &ProxyTestbed) -> Result<()> {
+    async fn start_gateway(&mut self, testbed: &ProxyTestbed) -> Result<()> {
         let certificate = json!({
             "Kind": "inline-certificate", "Name": "public",
-            "Certificate": fs::read_to_string(site.path("public.pem"))?,
-            "PrivateKey": fs::read_to_string(site.path("public.key"))?
+            "Certificate": fs::read_to_string(testbed.path("public.pem"))?,
+            "PrivateKey": fs::read_to_string(testbed.path("public.key"))?
         });
         let tls = json!({"Certificates": [{"Kind": "inline-certificate", "Name": "public"}]});
         let gateway = json!({
@@ -180,7 +180,7 @@ impl AgentWithGateway {
         self.put("/v1/agent/service/register", &service).await
     }
 
-    /// The process that runs the agent's proxies.
+    /// Returns the PID of the process that runs the agent's proxies.
     async fn gateway_pid(&self) -> Result<u32> {
         let path = "/v1/agent/connect/proxies";
         let (_, body) = http::once(self.cluster.client(0), "GET", path, b"").await?;

@@ -1,11 +1,10 @@
-//! Gateway benchmarks: clients outside the mesh call a service with TLS, through weft's gateway and through Envoy.
+//! Gateway benchmarks: clients outside the mesh call a service over TLS, through weft's gateway and through Envoy.
 //!
-//! Both gateways call the service in the same way: by mutual TLS, through one and the same proxy beside the application.
-//! That proxy is weft's, and its CPU time does not count. Every gateway uses one thread for traffic.
+//! Both gateways use one thread for traffic, and reach the service over mutual TLS through the same weft sidecar. The
+//! sidecar's CPU time is not counted. Any failed request fails the benchmark.
 //!
-//! Owns: the rows and their order, and the clients' TLS settings. `proxies` starts the gateways, `token` measures the
-//! verification of tokens, and `agent` a gateway that a weft agent configures.
-//! Never: accepts a row with failed requests.
+//! `proxies` starts the gateways, `token` measures token verification, and `agent` measures a gateway that a weft agent
+//! configures.
 
 mod agent;
 mod proxies;
@@ -30,7 +29,8 @@ use super::{CONNECT, LONG, MeshBenchmark, MeshRow, MeshRowSink, memory, paced};
 use crate::cluster::BenchSystem;
 use crate::figures::RowFigures;
 
-/// Memory is measured first. The protocol is the clients'; the service uses HTTP/1.1.
+/// The gateway benchmarks in order, with memory first. Each entry has the client's protocol; the backend always uses
+/// HTTP/1.1.
 const ROWS: [(&str, ApplicationProtocol, MeshRow); 6] = [
     ("rss", ApplicationProtocol::Http, MeshRow::Rss),
     ("http.long.16", ApplicationProtocol::Http, LONG),
@@ -40,7 +40,8 @@ const ROWS: [(&str, ApplicationProtocol, MeshRow); 6] = [
     ("http2.paced.2000", ApplicationProtocol::Http2, paced(2_000)),
 ];
 
-/// Runs all rows once. `weft`: the executable for the rows with an agent, and addresses for it.
+/// Runs all gateway benchmarks once. `weft` holds the executable and the addresses for the benchmarks that need an
+/// agent.
 pub(crate) async fn round(
     plan: &MeshBenchmark,
     round: usize,
@@ -49,14 +50,14 @@ pub(crate) async fn round(
     found: MeshRowSink<'_>,
 ) -> Result<()> {
     let application = BenchApplication::start(1, ApplicationProtocol::Http)?;
-    let site = ProxyTestbed::new(plan, data, application)?;
+    let testbed = ProxyTestbed::new(plan, data, application)?;
     let rows = ROWS.iter().filter(|(name, ..)| plan.wants(name));
     let rows: Vec<_> = rows.collect();
     if !rows.is_empty() {
-        turns(plan, round, &site, &rows, found).await?;
+        turns(plan, round, &testbed, &rows, found).await?;
     }
     if plan.wants(token::ROW) {
-        let figures = token::measure(&site, plan.time).await;
+        let figures = token::measure(&testbed, plan.time).await;
         found("weft", format!("gateway.{}", token::ROW), figures);
     }
     for row in [agent::SERVICES, agent::ROUTES] {
@@ -64,12 +65,12 @@ pub(crate) async fn round(
             continue;
         }
         let figures = match weft {
-            Some(weft) => agent::measure(row, &site, weft, (data, plan.time)).await,
+            Some(weft) => agent::measure(row, &testbed, weft, (data, plan.time)).await,
             None => Err(anyhow::anyhow!("needs --weft PATH")),
         };
         found("weft", format!("gateway.{row}"), figures);
         if row == agent::SERVICES && plan.beside.iter().any(|name| name == "envoy") {
-            let figures = envoy_with_routes(&site, plan.time).await;
+            let figures = envoy_with_routes(&testbed, plan.time).await;
             found("envoy", format!("gateway.{row}"), figures);
         }
     }
@@ -79,11 +80,11 @@ pub(crate) async fn round(
 async fn turns(
     plan: &MeshBenchmark,
     round: usize,
-    site: &ProxyTestbed,
+    testbed: &ProxyTestbed,
     rows: &[&(&'static str, ApplicationProtocol, MeshRow)],
     found: MeshRowSink<'_>,
 ) -> Result<()> {
-    let receiver = proxies::Receiver::start(site)?;
+    let receiver = proxies::Receiver::start(testbed)?;
     let mut gateways = Vec::new();
     for kind in [GatewayKind::Weft, GatewayKind::Envoy] {
         let is_wanted =
@@ -91,16 +92,16 @@ async fn turns(
         if !is_wanted {
             continue;
         }
-        match BenchGateway::ready(kind, site, &receiver, 0).await {
+        match BenchGateway::ready(kind, testbed, &receiver, 0).await {
             Ok(gateway) => gateways.push(gateway),
             Err(error) => found(kind.name(), "gateway.start".to_owned(), Err(error)),
         }
     }
     let turns = gateways.len().max(1);
     gateways.rotate_left((round - 1) % turns);
-    for (name, speech, row) in rows {
+    for (name, protocol, row) in rows {
         for gateway in &gateways {
-            let figures = measure(*row, gateway, (site, *speech), plan.time).await;
+            let figures = measure(*row, gateway, (testbed, *protocol), plan.time).await;
             found(gateway.kind.name(), format!("gateway.{name}"), figures);
         }
     }
@@ -110,27 +111,27 @@ async fn turns(
 async fn measure(
     row: MeshRow,
     gateway: &BenchGateway,
-    (site, speech): (&ProxyTestbed, ApplicationProtocol),
+    (testbed, protocol): (&ProxyTestbed, ApplicationProtocol),
     time: Duration,
 ) -> Result<RowFigures> {
     let pids = [gateway.process.0.id()];
     match row {
         MeshRow::Rss | MeshRow::Quiet => memory(&pids),
         MeshRow::Load(load) => {
-            let target = outside(site, gateway.entry, speech)?;
+            let target = external_client_target(testbed, gateway.entry, protocol)?;
             let figures = application::run(load, target, time, &pids).await;
             figures.with_context(|| format!("through {}", gateway.kind.name()))
         }
     }
 }
 
-/// Memory of an Envoy that knows as many routes as weft's gateway in the same row, under the same load.
-async fn envoy_with_routes(site: &ProxyTestbed, time: Duration) -> Result<RowFigures> {
-    let receiver = proxies::Receiver::start(site)?;
-    let gateway = BenchGateway::ready(GatewayKind::Envoy, site, &receiver, agent::FEW_ROUTES);
+/// Measures the memory of an Envoy with the same number of routes and the same load as weft's gateway.
+async fn envoy_with_routes(testbed: &ProxyTestbed, time: Duration) -> Result<RowFigures> {
+    let receiver = proxies::Receiver::start(testbed)?;
+    let gateway = BenchGateway::ready(GatewayKind::Envoy, testbed, &receiver, agent::FEW_ROUTES);
     let gateway = gateway.await?;
     let pids = [gateway.process.0.id()];
-    let target = outside(site, gateway.entry, ApplicationProtocol::Http)?;
+    let target = external_client_target(testbed, gateway.entry, ApplicationProtocol::Http)?;
     application::run(PACED, target, time, &pids).await?;
     memory(&pids)
 }
@@ -140,13 +141,13 @@ const PACED: MeshLoad = MeshLoad::Paced {
     per_second: 1_000,
 };
 
-/// A client outside the mesh, which uses TLS and trusts the gateway's certificate.
-fn outside(
-    site: &ProxyTestbed,
+/// Returns the call settings of a client outside the mesh, which uses TLS and trusts the gateway's certificate.
+fn external_client_target(
+    testbed: &ProxyTestbed,
     address: std::net::SocketAddr,
-    speech: ApplicationProtocol,
+    protocol: ApplicationProtocol,
 ) -> Result<CallTarget> {
-    let certificate = fs::read(site.path("public.pem"))?;
+    let certificate = fs::read(testbed.path("public.pem"))?;
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(&certificate)?)?;
     let provider = Arc::new(aws_lc_rs::default_provider());
@@ -154,13 +155,13 @@ fn outside(
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots)
         .with_no_client_auth();
-    let version: &[u8] = match speech.http() {
+    let version: &[u8] = match protocol.http() {
         Some(2) => b"h2",
         _ => b"http/1.1",
     };
     config.alpn_protocols = vec![version.to_vec()];
     Ok(CallTarget {
         tls: Some(Arc::new(config)),
-        ..(address, speech).into()
+        ..(address, protocol).into()
     })
 }

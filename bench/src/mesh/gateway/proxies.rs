@@ -1,6 +1,5 @@
-//! Starts the gateways, and the proxy beside the application that they call.
-//!
-//! Owns: their processes, which are killed when dropped, and their files. Never: puts load on them.
+//! Starts the gateways and the backend's sidecar, and writes their configuration files. The processes are killed when
+//! dropped.
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -15,7 +14,7 @@ use super::super::proxies::{
     KilledOnDrop, ProxyTestbed, db_uri, envoy_address, envoy_cluster, envoy_command, envoy_http,
     envoy_tls, pair_of,
 };
-use super::outside;
+use super::external_client_target;
 use crate::stopwatch::BenchStopwatch;
 
 const READY_LIMIT: Duration = Duration::from_secs(30);
@@ -35,14 +34,14 @@ impl GatewayKind {
     }
 }
 
-/// Address in the benchmark's own network.
+/// Returns a loopback address in the subnet of the gateway benchmarks. Fails if the address is in use.
 pub(super) fn own_address(host: u8, port: u16) -> Result<SocketAddr> {
     let address = SocketAddr::from((Ipv4Addr::new(127, 0, 78, host), port));
     TcpListener::bind(address).with_context(|| format!("{address} is in use"))?;
     Ok(address)
 }
 
-/// The proxy beside the application.
+/// The backend application's sidecar proxy.
 #[derive(Debug)]
 pub(super) struct Receiver {
     address: SocketAddr,
@@ -50,10 +49,10 @@ pub(super) struct Receiver {
 }
 
 impl Receiver {
-    pub(super) fn start(site: &ProxyTestbed) -> Result<Self> {
+    pub(super) fn start(testbed: &ProxyTestbed) -> Result<Self> {
         let address = own_address(1, 20_002)?;
-        let mut command = pair_of(site, "called", address, site.application);
-        let process = site.spawn("receiver", &mut command, Stdio::null())?;
+        let mut command = pair_of(testbed, "called", address, testbed.application);
+        let process = testbed.spawn("receiver", &mut command, Stdio::null())?;
         Ok(Self {
             address,
             _process: KilledOnDrop(process),
@@ -65,32 +64,32 @@ impl Receiver {
 #[derive(Debug)]
 pub(super) struct BenchGateway {
     pub(super) kind: GatewayKind,
-    /// Address for clients.
+    /// Address to which clients connect.
     pub(super) entry: SocketAddr,
     pub(super) process: KilledOnDrop,
 }
 
 impl BenchGateway {
-    /// Starts a gateway, and waits until a request succeeds. `routes`: number of routes that are not called, each with
-    /// an upstream of its own; Envoy only.
+    /// Starts a gateway, and waits until a request succeeds. For Envoy, `routes` is the number of additional unused
+    /// routes, each with its own upstream.
     pub(super) async fn ready(
         kind: GatewayKind,
-        site: &ProxyTestbed,
+        testbed: &ProxyTestbed,
         receiver: &Receiver,
         routes: usize,
     ) -> Result<Self> {
         let entry = own_address(2 + kind as u8, 20_001)?;
         let mut command = match kind {
-            GatewayKind::Weft => pair_of(site, "gateway", entry, receiver.address),
+            GatewayKind::Weft => pair_of(testbed, "gateway", entry, receiver.address),
             GatewayKind::Envoy => {
-                let config = envoy(site, entry, receiver.address, routes);
-                fs::write(site.path("gateway.json"), config.to_string())?;
-                envoy_command(site, "gateway.json")
+                let config = envoy(testbed, entry, receiver.address, routes);
+                fs::write(testbed.path("gateway.json"), config.to_string())?;
+                envoy_command(testbed, "gateway.json")
             }
         };
         let name = format!("gateway-{}", kind.name());
-        let process = KilledOnDrop(site.spawn(&name, &mut command, Stdio::null())?);
-        let target = outside(site, entry, ApplicationProtocol::Http)?;
+        let process = KilledOnDrop(testbed.spawn(&name, &mut command, Stdio::null())?);
+        let target = external_client_target(testbed, entry, ApplicationProtocol::Http)?;
         let waited = BenchStopwatch::start();
         let answered = async || BenchCaller::call(&target).await?.exchange().await;
         while let Err(error) = answered().await {
@@ -107,8 +106,9 @@ impl BenchGateway {
     }
 }
 
-/// A gateway with the work of weft's: TLS, one host, routes by path, `x-forwarded-for`, and mutual TLS to the service.
-fn envoy(site: &ProxyTestbed, entry: SocketAddr, to: SocketAddr, routes: usize) -> Value {
+/// Returns an Envoy configuration equivalent to weft's gateway: TLS termination, one virtual host, path routing,
+/// `x-forwarded-for`, and mutual TLS to the service.
+fn envoy(testbed: &ProxyTestbed, entry: SocketAddr, to: SocketAddr, routes: usize) -> Value {
     let names: Vec<String> = (0..routes).map(|number| format!("db-{number}")).collect();
     let more = names
         .iter()
@@ -125,13 +125,13 @@ fn envoy(site: &ProxyTestbed, entry: SocketAddr, to: SocketAddr, routes: usize) 
         "alpn_protocols": ["h2", "http/1.1"],
         "tls_params": {"tls_maximum_protocol_version": "TLSv1_3"},
         "tls_certificates": [{
-            "certificate_chain": {"filename": site.path("public.pem")},
-            "private_key": {"filename": site.path("public.key")}
+            "certificate_chain": {"filename": testbed.path("public.pem")},
+            "private_key": {"filename": testbed.path("public.key")}
         }]
     });
     let clusters = names.iter().map(String::as_str).chain(["db"]);
-    let clusters =
-        clusters.map(|name| envoy_cluster(name, to, Some(envoy_tls(site, "web", Some(&db_uri())))));
+    let clusters = clusters
+        .map(|name| envoy_cluster(name, to, Some(envoy_tls(testbed, "web", Some(&db_uri())))));
     json!({"static_resources": {
         "listeners": [{"name": "tls", "address": envoy_address(entry), "filter_chains": [{
             "filters": [http],

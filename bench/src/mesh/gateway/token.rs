@@ -1,9 +1,7 @@
-//! Measures the verification of a token that the proxy has verified before.
+//! Measures the cost of verifying a token that the proxy has verified before. The first verification is not measured.
 //!
-//! Two proxies decide about the same requests by an intention with a path. That of one of them requires a token, too. The
-//! result is the difference of their CPU times for a request.
-//!
-//! Owns: this row. Never: measures the first verification of a token.
+//! Two proxies authorize the same requests with a path-based intention, and one of the intentions also requires a
+//! token. The result is the difference in CPU time per request.
 
 use std::fs;
 use std::process::Stdio;
@@ -18,11 +16,12 @@ use crate::figures::RowFigures;
 use crate::stopwatch::BenchStopwatch;
 
 pub(super) const ROW: &str = "token";
-/// The two proxies take turns this often, because the difference is small.
+/// Number of times that the measurement alternates between the two proxies, so that noise does not hide the small
+/// difference.
 const TURNS: u32 = 8;
 const READY_LIMIT: Duration = Duration::from_secs(30);
 
-/// A pair of proxies. Only the called one counts.
+/// An outbound and an inbound proxy. Only the inbound proxy is measured.
 struct TokenPair {
     target: CallTarget,
     called: KilledOnDrop,
@@ -30,19 +29,19 @@ struct TokenPair {
 }
 
 impl TokenPair {
-    async fn ready(site: &ProxyTestbed, needs_token: bool) -> Result<Self> {
+    async fn ready(testbed: &ProxyTestbed, needs_token: bool) -> Result<Self> {
         let host = 4 + u8::from(needs_token);
         let entry = own_address(host, 20_001)?;
         let between = own_address(host, 20_002)?;
-        let mut called = pair_of(site, "called", between, site.application);
+        let mut called = pair_of(testbed, "called", between, testbed.application);
         called.env("PAIR_TOKENS", u8::from(needs_token).to_string());
-        let called = site.spawn(&format!("token-called-{host}"), &mut called, Stdio::null())?;
+        let called = testbed.spawn(&format!("token-called-{host}"), &mut called, Stdio::null())?;
         let called = KilledOnDrop(called);
-        let mut caller = pair_of(site, "caller", entry, between);
-        let caller = site.spawn(&format!("token-caller-{host}"), &mut caller, Stdio::null())?;
+        let mut caller = pair_of(testbed, "caller", entry, between);
+        let caller = testbed.spawn(&format!("token-caller-{host}"), &mut caller, Stdio::null())?;
         let pair = Self {
             target: CallTarget {
-                token: fs::read_to_string(site.path("token"))?.into(),
+                token: fs::read_to_string(testbed.path("token"))?.into(),
                 ..(entry, ApplicationProtocol::Http).into()
             },
             called,
@@ -59,7 +58,7 @@ impl TokenPair {
         Ok(pair)
     }
 
-    /// CPU time for a request, in microseconds.
+    /// Measures the CPU time per request, in microseconds.
     async fn cpu(&self, time: Duration) -> Result<f64> {
         let load = MeshLoad::Long { connections: 16 };
         let pids = [self.called.0.id()];
@@ -68,17 +67,17 @@ impl TokenPair {
     }
 }
 
-pub(super) async fn measure(site: &ProxyTestbed, time: Duration) -> Result<RowFigures> {
-    let without = TokenPair::ready(site, false).await?;
-    let with = TokenPair::ready(site, true).await?;
-    let mut least = 0.0;
-    let mut most = 0.0;
+pub(super) async fn measure(testbed: &ProxyTestbed, time: Duration) -> Result<RowFigures> {
+    let without = TokenPair::ready(testbed, false).await?;
+    let with = TokenPair::ready(testbed, true).await?;
+    let mut without_token_us = 0.0;
+    let mut with_token_us = 0.0;
     for _ in 0..TURNS {
-        least += without.cpu(time / TURNS).await? / f64::from(TURNS);
-        most += with.cpu(time / TURNS).await? / f64::from(TURNS);
+        without_token_us += without.cpu(time / TURNS).await? / f64::from(TURNS);
+        with_token_us += with.cpu(time / TURNS).await? / f64::from(TURNS);
     }
     Ok(RowFigures::from([
-        ("cpu_us_per_op", most),
-        ("token_check_us", most - least),
+        ("cpu_us_per_op", with_token_us),
+        ("token_check_us", with_token_us - without_token_us),
     ]))
 }
