@@ -9,17 +9,12 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use serde_json::json;
 
+use crate::acl_settings::{MANAGEMENT, MEASURED};
 use crate::cluster::BenchCluster;
 use crate::http;
 use crate::rows::{self, RowSink};
 use crate::stopwatch::BenchStopwatch;
 
-/// Server ACL settings. The default policy is `allow`, because setup sends requests without a token until the measured
-/// token exists. The rules of that token deny everything that the benchmarks do not need.
-pub(crate) const SETTINGS: &str = r#"acl { enabled = true default_policy = "allow" tokens {
-    master = "be9c4000-0000-4000-8000-000000000001" agent = "be9c4000-0000-4000-8000-000000000001" } }"#;
-pub(crate) const MANAGEMENT: &str = "be9c4000-0000-4000-8000-000000000001";
-pub(crate) const MEASURED: &str = "be9c4000-0000-4000-8000-000000000002";
 const POLICIES: usize = 1_000;
 const RULES: usize = 20;
 /// Maximum time to wait for the ACL system to become ready after the first leader election.

@@ -14,7 +14,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 use weft_harness::process::{Process, agent_command, log_tail};
 
-use crate::acl;
+use crate::acl_settings;
 use crate::http;
 use crate::peer::SystemKind;
 use crate::stopwatch::BenchStopwatch;
@@ -152,7 +152,7 @@ impl BenchCluster {
         match self.system.feature {
             None => (),
             Some(BenchFeature::Acl) => {
-                command.arg(format!("-hcl={}", acl::SETTINGS));
+                command.arg(format!("-hcl={}", acl_settings::SETTINGS));
             }
             Some(BenchFeature::Production) => {
                 command.arg(production::settings(self.dir.path(), true));

@@ -13,8 +13,7 @@ use crate::http::BenchConnection;
 use crate::peer::ReadMode;
 use crate::procfs;
 use crate::rows::{RowSink, fill, value};
-use crate::scale::millis;
-use crate::stopwatch::BenchStopwatch;
+use crate::stopwatch::{BenchStopwatch, millis};
 
 const POLL: Duration = Duration::from_millis(3);
 const START_LIMIT: Duration = Duration::from_secs(60);

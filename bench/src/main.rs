@@ -6,6 +6,7 @@
 #![forbid(unsafe_code)]
 
 mod acl;
+mod acl_settings;
 mod agents;
 mod catalog;
 mod change_board;

@@ -16,9 +16,9 @@ use crate::figures::{RowFigures, median};
 use crate::http::{self, BenchConnection};
 use crate::procfs::{self, ThreadTimes};
 use crate::rows::RowSink;
-use crate::scale::{self, GrowthLimit, millis, total};
+use crate::scale::{self, GrowthLimit, total};
 use crate::simulated_pool::{self, SimulatedPool};
-use crate::stopwatch::BenchStopwatch;
+use crate::stopwatch::{BenchStopwatch, millis};
 
 const SIZES: [u16; 3] = [100, 1_000, 10_000];
 /// Delay before the measurements. A new leader waits 30 seconds before it looks for catalog nodes that are missing from

@@ -17,7 +17,7 @@ use crate::http;
 use crate::load::{self, LoadSettings};
 use crate::procfs;
 use crate::rows::{self, RowSink};
-use crate::stopwatch::BenchStopwatch;
+use crate::stopwatch::{BenchStopwatch, millis};
 use crate::watch;
 
 /// Catalog sizes, as (number of instances, number of load repetitions). Loading the smallest catalog takes only 0.2 s,
@@ -200,10 +200,6 @@ async fn restart(cluster: &mut BenchCluster, server: usize, instances: u32) -> R
     let answered = failover::until(clock, cluster.client(server), &request, is_complete);
     answered.await.context("the first read after the restart")?;
     Ok(clock.elapsed())
-}
-
-pub(crate) fn millis(time: Duration) -> f64 {
-    time.as_secs_f64() * 1e3
 }
 
 #[cfg(test)]

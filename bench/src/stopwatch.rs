@@ -19,3 +19,8 @@ impl BenchStopwatch {
         self.0.elapsed()
     }
 }
+
+/// Converts a duration to fractional milliseconds.
+pub(crate) fn millis(time: Duration) -> f64 {
+    time.as_secs_f64() * 1e3
+}

@@ -13,7 +13,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 use weft_harness::netns::run;
 
-use crate::network::{SERVERS_BRIDGE, is_installed, link_of, namespace};
+use crate::host::{SERVERS_BRIDGE, is_installed, link_of, namespace};
 
 /// Number of times to poll for a helper program to start. Startup normally takes milliseconds.
 const START_TRIES: u32 = 1_000;

@@ -13,11 +13,12 @@ mod client;
 mod cluster;
 mod delay;
 mod faults;
+mod host;
 mod network;
 mod run;
 mod sessions;
 mod workload;
 
 pub use faults::{FaultKind, FaultLengths};
-pub use network::is_installed;
+pub use host::is_installed;
 pub use run::{ChaosFault, ChaosPlan, ChaosReport, HistorySummary, RATE_MAX, run};

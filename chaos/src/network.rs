@@ -17,8 +17,8 @@ use weft_harness::netns::{self, BridgeLink, ip};
 use weft_proto::clock::{Clock as _, SystemClock};
 
 use crate::delay::{DelayedLink, LinkDelay};
+use crate::host::{SERVERS_BRIDGE, link_of, namespace};
 
-pub(crate) const SERVERS_BRIDGE: &str = "servers";
 const CLIENTS_BRIDGE: &str = "clients";
 /// Host part of the clients' address.
 const CLIENTS: u8 = 254;
@@ -216,22 +216,6 @@ pub(crate) fn in_namespace<T: Send>(server: u8, work: impl FnOnce() -> T + Send)
     netns::in_namespace(&namespace(server), work).context("enter a network namespace")
 }
 
-pub(crate) fn namespace(server: u8) -> String {
-    format!("s{server}")
-}
-
-/// Returns the name of the bridge-side device of a server's link.
-pub(crate) fn link_of(server: u8) -> String {
-    format!("to-{}", namespace(server))
-}
-
 fn hardware_address(server: u8) -> String {
     format!("02:00:00:00:00:{server:02x}")
-}
-
-/// Returns `true` if `program` is found in `PATH`.
-#[must_use]
-pub fn is_installed(program: &str) -> bool {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    std::env::split_paths(&path).any(|dir| dir.join(program).is_file())
 }

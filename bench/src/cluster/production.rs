@@ -6,7 +6,7 @@ use std::process::Command;
 use anyhow::Result;
 use weft_harness::process::output_of;
 
-use crate::acl::{MANAGEMENT, MEASURED};
+use crate::acl_settings::{MANAGEMENT, MEASURED};
 
 const GOSSIP_KEY: &str = "YmVuY2htYXJrcy1vbi1sb29wYmFjay1vbmx5LTAwMDA=";
 

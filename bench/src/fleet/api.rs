@@ -8,7 +8,7 @@ use serde_json::Value;
 use weft_harness::dns;
 use weft_harness::http::{Reply, Request};
 
-use crate::acl::MANAGEMENT;
+use crate::acl_settings::MANAGEMENT;
 use crate::dnsload;
 use crate::stopwatch::BenchStopwatch;
 

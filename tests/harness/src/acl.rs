@@ -1,20 +1,10 @@
 //! Helpers for creating ACL tokens and for enabling ACLs on plain test clusters.
 
-use std::sync::atomic::{AtomicU32, Ordering};
-
-use serde_json::{Value, json};
-
-use crate::{Api, World};
+use crate::World;
+pub use crate::api::tokens::{Token, create, policy, token};
 
 /// Secret of the management token in clusters configured with [`settings`].
 pub const MANAGEMENT: &str = "5ec2e700-0000-4000-8000-000000000001";
-
-/// An ACL token's accessor ID and secret.
-#[derive(Clone, Debug)]
-pub struct Token {
-    pub accessor: String,
-    pub secret: String,
-}
 
 /// Returns the agent flag that enables ACLs. The management token is also used as the agent token.
 pub fn settings(default_policy: &str) -> String {
@@ -29,37 +19,4 @@ pub fn denying(servers: usize) -> World {
     World::plain(servers)
         .with(settings("deny"))
         .with_token(MANAGEMENT)
-}
-
-/// Creates a policy with the given rules and a token linked to that policy. `api` must use a management token.
-pub fn token(api: &Api, rules: &str) -> Token {
-    let name = policy(api, rules);
-    let token = json!({"Description": name, "Policies": [{"Name": name}]});
-    create(api, &token)
-}
-
-/// Creates a policy, and returns its name.
-pub fn policy(api: &Api, rules: &str) -> String {
-    static NEXT: AtomicU32 = AtomicU32::new(1);
-    let name = format!("test-{}", NEXT.fetch_add(1, Ordering::Relaxed));
-    let policy = json!({"Name": name, "Rules": rules}).to_string();
-    api.put("/v1/acl/policy", policy).unwrap().ok();
-    name
-}
-
-/// Creates a token from a JSON body in Consul's format.
-pub fn create(api: &Api, token: &Value) -> Token {
-    let made = api.put("/v1/acl/token", token.to_string());
-    Token::read(&made.unwrap().ok().json())
-}
-
-impl Token {
-    /// Parses the response to a token creation request.
-    pub fn read(made: &Value) -> Self {
-        let text = |name: &str| made[name].as_str().unwrap().to_owned();
-        Self {
-            accessor: text("AccessorID"),
-            secret: text("SecretID"),
-        }
-    }
 }

@@ -1,12 +1,13 @@
 //! A client for the HTTP API of one agent, using one ACL token.
 
+pub(crate) mod tokens;
+
 use std::io::{self, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::acl;
 use crate::http::{self, Reply, Request};
 use crate::machines::Machine;
 
@@ -51,7 +52,7 @@ impl Api {
     /// Returns a copy of the client with a new token that has only the given rules. `self` must use a management token.
     #[track_caller]
     pub fn with_rules(&self, rules: &str) -> Self {
-        self.narrowed(|| acl::token(self, rules))
+        self.narrowed(|| tokens::token(self, rules))
     }
 
     /// Returns a copy of the client with a new least-privilege token for a service, like `weft acl token create
@@ -59,12 +60,12 @@ impl Api {
     #[track_caller]
     pub fn as_service(&self, name: &str) -> Self {
         let token = json!({"ServiceIdentities": [{"ServiceName": name}]});
-        self.narrowed(|| acl::create(self, &token))
+        self.narrowed(|| tokens::create(self, &token))
     }
 
     /// Returns a copy of the client with the token from `create`. A client without a token is assumed to use a cluster
     /// without ACLs, and is returned unchanged.
-    fn narrowed(&self, create: impl FnOnce() -> acl::Token) -> Self {
+    fn narrowed(&self, create: impl FnOnce() -> tokens::Token) -> Self {
         if self.token.is_empty() {
             return self.clone();
         }

@@ -7,9 +7,9 @@ use rustix::process::Signal;
 use serde_json::json;
 
 use super::{World, isolate_environment};
+use crate::api::{Api, tokens};
 use crate::process::{Process, agent_command, weft};
 use crate::profile::{Profile, create_sealing_key, write_secret};
-use crate::{Api, acl};
 
 impl World {
     /// Starts every agent and waits until each serves reads and has a passing node check, which sessions require.
@@ -102,7 +102,7 @@ impl World {
                 "NodeIdentities": [{"NodeName": node, "Datacenter": self.datacenter}],
                 "TemplatedPolicies": [{"TemplateName": "builtin/dns"}],
             });
-            let secret = acl::create(&self.at_leader(), &token).secret;
+            let secret = tokens::create(&self.at_leader(), &token).secret;
             let tokens = format!("acl {{ tokens {{ agent = \"{secret}\" dns = \"{secret}\" }} }}");
             // Config files are read in alphabetical order, and later files take precedence.
             write_secret(&folder.join("zz-tokens.hcl"), &tokens);
