@@ -88,8 +88,7 @@ pub(crate) async fn measure(
     tally: &LoadTally,
     load: &LoadSettings,
 ) -> Result<RowFigures> {
-    let times = (WARM_UP, load.time);
-    let measured = turns::measure(&local, times, &load.pids, &tally.measuring).await?;
+    let measured = turns::measure(&local, WARM_UP, load.time, &load.pids, &tally.measuring).await?;
     tally.over.set(true);
     figures(
         tally,

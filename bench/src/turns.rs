@@ -93,7 +93,8 @@ pub(crate) struct MeasuredTime {
 /// time is divided into slices.
 pub(crate) async fn measure(
     load: &LocalSet,
-    (warm_up, time): (Duration, Duration),
+    warm_up: Duration,
+    time: Duration,
     pids: &[u32],
     measuring: &Cell<bool>,
 ) -> Result<MeasuredTime> {

@@ -302,7 +302,8 @@ mod tests {
         }
     }
 
-    fn operation((start, end): (u64, u64), request: KvRequest, outcome: KvOutcome) -> KvOperation {
+    fn operation(at: (u64, u64), request: KvRequest, outcome: KvOutcome) -> KvOperation {
+        let (start, end) = at;
         KvOperation {
             client: 0,
             start: Duration::from_secs(start),

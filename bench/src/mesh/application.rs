@@ -165,8 +165,9 @@ pub(super) struct CallTarget {
     pub(super) token: Arc<str>,
 }
 
-impl From<(SocketAddr, ApplicationProtocol)> for CallTarget {
-    fn from((address, protocol): (SocketAddr, ApplicationProtocol)) -> Self {
+impl CallTarget {
+    /// Creates a plaintext target with the default path and no token.
+    pub(super) fn new(address: SocketAddr, protocol: ApplicationProtocol) -> Self {
         Self {
             address,
             protocol,
@@ -220,11 +221,10 @@ impl MeshTally {
 /// Fails if any request fails, because the cost of the remaining requests would be misleading.
 pub(super) async fn run(
     load: MeshLoad,
-    target: impl Into<CallTarget>,
+    target: CallTarget,
     time: Duration,
     pids: &[u32],
 ) -> Result<RowFigures> {
-    let target = target.into();
     let tally = Rc::new(MeshTally::default());
     let local = LocalSet::new();
     let (MeshLoad::Long { connections: count }
@@ -243,7 +243,7 @@ pub(super) async fn run(
             }
         }));
     }
-    let measured = turns::measure(&local, (WARM_UP, time), pids, &tally.measuring).await?;
+    let measured = turns::measure(&local, WARM_UP, time, pids, &tally.measuring).await?;
     let used = measured.cpu;
     let took = measured.elapsed;
     tally.over.set(true);
@@ -352,7 +352,7 @@ enum CallerConnection {
 
 impl BenchCaller {
     pub(super) async fn open(target: SocketAddr, protocol: ApplicationProtocol) -> Result<Self> {
-        Self::call(&(target, protocol).into()).await
+        Self::call(&CallTarget::new(target, protocol)).await
     }
 
     pub(super) async fn call(target: &CallTarget) -> Result<Self> {

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 
-use self::application::{ApplicationProtocol, BenchApplication, MeshLoad};
+use self::application::{ApplicationProtocol, BenchApplication, CallTarget, MeshLoad};
 use self::proxies::{BenchProxyKind, ProxyPair, ProxyTestbed};
 use crate::figures::RowFigures;
 use crate::procfs;
@@ -104,7 +104,7 @@ pub(crate) async fn round(
             .filter(|(name, its, _)| *its == protocol && plan.wants(name))
             .collect();
         if !rows.is_empty() {
-            turns(plan, round, (data, protocol), &rows, found).await?;
+            turns(plan, round, data, protocol, &rows, found).await?;
         }
     }
     if plan.names(soak::ROW) {
@@ -122,7 +122,8 @@ pub(crate) async fn round(
 async fn turns(
     plan: &MeshBenchmark,
     round: usize,
-    (data, protocol): (&Path, ApplicationProtocol),
+    data: &Path,
+    protocol: ApplicationProtocol,
     rows: &[&(&'static str, ApplicationProtocol, MeshRow)],
     found: MeshRowSink<'_>,
 ) -> Result<()> {
@@ -199,7 +200,8 @@ async fn measure(
             Ok(RowFigures::from([("kib_per_connection", each)]))
         }
         MeshRow::Load(load) => {
-            let figures = application::run(load, (pair.entry, protocol), time, &pair.pids()).await;
+            let target = CallTarget::new(pair.entry, protocol);
+            let figures = application::run(load, target, time, &pair.pids()).await;
             figures.with_context(|| format!("through {}", pair.kind.name()))
         }
     }

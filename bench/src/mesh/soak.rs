@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use super::application::{self, ApplicationProtocol, BenchApplication, BenchCaller, MeshLoad};
+use super::application::{
+    self, ApplicationProtocol, BenchApplication, BenchCaller, CallTarget, MeshLoad,
+};
 use super::change::{ChangingProxy, endpoints, entry};
 use super::proxies::{BenchProxyKind, ProxyTestbed};
 use super::{MeshBenchmark, MeshRowSink};
@@ -43,7 +45,7 @@ async fn measure(plan: &MeshBenchmark, testbed: &ProxyTestbed) -> Result<RowFigu
     let mut pids: Vec<u32> = called.iter().map(|one| one.0.id()).collect();
     pids.push(proxy.process.0.id());
     let load = MeshLoad::Long { connections: 16 };
-    let target = (entry(0), testbed.protocol);
+    let target = CallTarget::new(entry(0), testbed.protocol);
     let loading = application::run(load, target, plan.time, &pids);
     tokio::pin!(loading);
     let mut changes = 0;

@@ -31,11 +31,13 @@ impl Version {
         let listener = TcpListener::bind(format!("{host}:9000")).unwrap();
         let address = listener.local_addr().unwrap();
         let fails = Arc::new(AtomicBool::new(false));
-        let failing = Arc::new((Arc::clone(&fails), AtomicUsize::new(0)));
+        let is_failing = Arc::clone(&fails);
+        let count = Arc::new(AtomicUsize::new(0));
         thread::spawn(move || {
             for stream in listener.incoming().flatten() {
-                let failing = Arc::clone(&failing);
-                thread::spawn(move || answer(name, stream, &failing));
+                let is_failing = Arc::clone(&is_failing);
+                let count = Arc::clone(&count);
+                thread::spawn(move || answer(name, stream, &is_failing, &count));
             }
         });
         Self { address, fails }
@@ -44,7 +46,7 @@ impl Version {
 
 /// Serves bodyless requests on one connection. While `is_failing` is set, only every second request fails, because
 /// consecutive errors would make callers eject the instance.
-fn answer(name: &str, mut stream: TcpStream, (is_failing, count): &(Arc<AtomicBool>, AtomicUsize)) {
+fn answer(name: &str, mut stream: TcpStream, is_failing: &AtomicBool, count: &AtomicUsize) {
     let lines = BufReader::new(stream.try_clone().unwrap()).lines();
     for line in lines.map_while(Result::ok) {
         if !line.is_empty() {

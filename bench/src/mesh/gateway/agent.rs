@@ -46,8 +46,10 @@ struct AgentWithGateway {
 pub(super) async fn measure(
     row: &str,
     testbed: &ProxyTestbed,
-    (weft, hosts): (&BenchSystem, &[IpAddr]),
-    (data, time): (&Path, Duration),
+    weft: &BenchSystem,
+    hosts: &[IpAddr],
+    data: &Path,
+    time: Duration,
 ) -> Result<RowFigures> {
     let cluster = BenchCluster::ready(weft, &hosts[..1], data).await?;
     let mut agent = AgentWithGateway {

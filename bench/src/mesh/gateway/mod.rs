@@ -65,7 +65,9 @@ pub(crate) async fn round(
             continue;
         }
         let figures = match weft {
-            Some(weft) => agent::measure(row, &testbed, weft, (data, plan.time)).await,
+            Some((weft, hosts)) => {
+                agent::measure(row, &testbed, weft, hosts, data, plan.time).await
+            }
             None => Err(anyhow::anyhow!("needs --weft PATH")),
         };
         found("weft", format!("gateway.{row}"), figures);
@@ -101,7 +103,7 @@ async fn turns(
     gateways.rotate_left((round - 1) % turns);
     for (name, protocol, row) in rows {
         for gateway in &gateways {
-            let figures = measure(*row, gateway, (testbed, *protocol), plan.time).await;
+            let figures = measure(*row, gateway, testbed, *protocol, plan.time).await;
             found(gateway.kind.name(), format!("gateway.{name}"), figures);
         }
     }
@@ -111,7 +113,8 @@ async fn turns(
 async fn measure(
     row: MeshRow,
     gateway: &BenchGateway,
-    (testbed, protocol): (&ProxyTestbed, ApplicationProtocol),
+    testbed: &ProxyTestbed,
+    protocol: ApplicationProtocol,
     time: Duration,
 ) -> Result<RowFigures> {
     let pids = [gateway.process.0.id()];
@@ -162,6 +165,6 @@ fn external_client_target(
     config.alpn_protocols = vec![version.to_vec()];
     Ok(CallTarget {
         tls: Some(Arc::new(config)),
-        ..(address, protocol).into()
+        ..CallTarget::new(address, protocol)
     })
 }

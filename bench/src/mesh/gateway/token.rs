@@ -42,7 +42,7 @@ impl TokenPair {
         let pair = Self {
             target: CallTarget {
                 token: fs::read_to_string(testbed.path("token"))?.into(),
-                ..(entry, ApplicationProtocol::Http).into()
+                ..CallTarget::new(entry, ApplicationProtocol::Http)
             },
             called,
             _caller: KilledOnDrop(caller),
