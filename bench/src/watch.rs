@@ -395,7 +395,8 @@ mod tests {
         assert_eq!(take(first, &mut state).unwrap(), None);
         assert_eq!(take(b"cd", &mut state).unwrap(), Some(7));
         let mut state = None;
-        let chunked = b"HTTP/1.1 200 OK\r\nX-Consul-Index: 8\r\nTransfer-Encoding: chunked\r\n\r\n2\r\n[]\r\n";
+        let chunked = b"HTTP/1.1 200 OK\r\nX-Consul-Index: 8\r\n\
+            Transfer-Encoding: chunked\r\n\r\n2\r\n[]\r\n";
         assert_eq!(take(chunked, &mut state).unwrap(), None);
         assert_eq!(take(b"0\r\n\r\n", &mut state).unwrap(), Some(8));
     }

@@ -49,10 +49,14 @@ fn find_tool() -> Option<DelayTool> {
             .is_ok()
             .then_some(DelayTool::Netem);
     }
+    // Also try to open the tun device, because some hosts allow only root to create tap devices.
     let is_complete = is_installed("vde_switch")
         && is_installed("wirefilter")
-        // Some hosts allow only root to create tap devices.
-        && File::options().read(true).write(true).open("/dev/net/tun").is_ok();
+        && File::options()
+            .read(true)
+            .write(true)
+            .open("/dev/net/tun")
+            .is_ok();
     is_complete.then_some(DelayTool::Wirefilter)
 }
 

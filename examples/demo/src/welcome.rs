@@ -26,7 +26,13 @@ pub(crate) async fn greet(agent: &str, web: &str) -> Result<()> {
     // Wait until all services are healthy. An order sent earlier would fail and leave a warning in the proxy's log.
     for service in SERVICES {
         let path = format!("/v1/health/connect/{service}");
-        until(SHOP, async || matches!(get(agent, &path).await, Ok(answer) if answer.body.contains("passing") && !answer.body.contains("critical"))).await?;
+        until(SHOP, async || {
+            let answer = get(agent, &path).await;
+            answer.is_ok_and(|answer| {
+                answer.body.contains("passing") && !answer.body.contains("critical")
+            })
+        })
+        .await?;
     }
     until(
         SHOP,

@@ -256,10 +256,11 @@ impl Side {
         while waited.elapsed() < READY_LIMIT {
             let synced = format!("/v1/catalog/node/{NODE}");
             let alive = format!("/v1/health/node/{NODE}");
+            // Also check `/v1/agent/self`: with ACLs enabled, a Consul agent may not have resolved the anonymous token
+            // yet.
             if self.body_contains("/v1/health/service/consul", "serfHealth")
                 && self.body_contains(&synced, "\"lan\"")
                 && self.body_contains(&alive, "serfHealth")
-                // With ACLs enabled, a Consul agent may not have resolved the anonymous token yet.
                 && self.body_contains("/v1/agent/self", "NodeID")
             {
                 return self.name_node();

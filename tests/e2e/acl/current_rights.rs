@@ -106,8 +106,13 @@ fn rejected_and_no_op_requests_are_not_written_to_raft_log() {
     let node =
         json!({"Node": "n1", "Address": "10.0.0.1", "Service": {"Service": "db"}}).to_string();
     let entry = json!({"Kind": "service-defaults", "Name": "db", "Protocol": "tcp"}).to_string();
-    let router = json!({"Kind": "service-router", "Name": "db", "Routes": [{"Destination": {"Service": "other"}}]}).to_string();
-    let failing = json!([{"KV": {"Verb": "set", "Key": "b"}}, {"KV": {"Verb": "check-index", "Key": "a", "Index": 1}}]).to_string();
+    let routes = json!([{"Destination": {"Service": "other"}}]);
+    let router = json!({"Kind": "service-router", "Name": "db", "Routes": routes}).to_string();
+    let failing = json!([
+        {"KV": {"Verb": "set", "Key": "b"}},
+        {"KV": {"Verb": "check-index", "Key": "a", "Index": 1}}
+    ])
+    .to_string();
     let intention = "/v1/connect/intentions/exact?source=web&destination=db";
     let mut requests = vec![
         ("PUT", "/v1/kv/a".to_owned(), "1"),
@@ -180,8 +185,17 @@ fn concurrent_intention_creates_for_same_destination_all_succeed() {
             let api = w.at(client % 3 + 1);
             scope.spawn(move || {
                 for n in 0..10 {
-                    let intention = json!({"SourceName": format!("app-{client}-{n}"), "DestinationName": "db", "Action": "allow"});
-                    api.request("POST", "/v1/connect/intentions", intention.to_string().as_bytes()).unwrap().ok();
+                    let intention = json!({
+                        "SourceName": format!("app-{client}-{n}"),
+                        "DestinationName": "db", "Action": "allow"
+                    });
+                    api.request(
+                        "POST",
+                        "/v1/connect/intentions",
+                        intention.to_string().as_bytes(),
+                    )
+                    .unwrap()
+                    .ok();
                 }
             });
         }

@@ -510,7 +510,10 @@ fn responses_omit_hidden_parts_of_visible_objects() {
             ))
         }));
     }
-    let reader = api.with_rules(r#"node_prefix "" { policy = "read" } service_prefix "" { policy = "read" } service "front" { policy = "deny" }"#);
+    let reader = api.with_rules(concat!(
+        r#"node_prefix "" { policy = "read" } service_prefix "" { policy = "read" } "#,
+        r#"service "front" { policy = "deny" }"#,
+    ));
     w.until("a suggestion without the paths to be refused", || {
         let output = output_text(&w.cli_with(1, reader.token(), &["intention", "suggest", "-l7"]));
         output.contains("service:write").then_some(())

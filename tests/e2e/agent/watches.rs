@@ -46,9 +46,10 @@ fn runs(w: &World, name: &str) -> Vec<Value> {
 fn watch_without_handler_prints_first_result() {
     let w = cluster();
     w.at(1).kv_put("app/a", "1");
-    let reader = w.at(AGENT).with_rules(
-        r#"key_prefix "" { policy = "read" } service_prefix "" { policy = "read" } node "s1" { policy = "read" }"#,
-    );
+    let reader = w.at(AGENT).with_rules(concat!(
+        r#"key_prefix "" { policy = "read" } service_prefix "" { policy = "read" } "#,
+        r#"node "s1" { policy = "read" }"#,
+    ));
     let shown = |arguments: &[&str]| {
         let output = w.cli_with(AGENT, reader.token(), &[&["watch"], arguments].concat());
         assert!(

@@ -278,10 +278,13 @@ fn ring_hash_is_sticky_behind_terminating_gateway() {
     let at = w.at(11);
     let address = w.address(11);
     let _instances = [("one", 9_001), ("two", 9_002)].map(|(node, port)| {
-let instance = json!({"Node": node, "Address": address, "Service": {"Service": "ledger", "Port": port}});
-at.put("/v1/catalog/register", instance.to_string()).unwrap().ok();
-Application::start(node, &format!("{address}:{port}"))
-});
+        let service = json!({"Service": "ledger", "Port": port});
+        let instance = json!({"Node": node, "Address": address, "Service": service});
+        at.put("/v1/catalog/register", instance.to_string())
+            .unwrap()
+            .ok();
+        Application::start(node, &format!("{address}:{port}"))
+    });
     at.write_entry(&json!({"Kind": "service-defaults", "Name": "ledger", "Protocol": "http"}));
     let balancer = json!({"Policy": "ring_hash", "HashPolicies": [{"Field": "header", "FieldValue": "x-user"}]});
     at.write_entry(

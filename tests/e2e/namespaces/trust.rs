@@ -41,14 +41,29 @@ fn cross_namespace_call_is_denied_until_intention_allows_it() {
     let crossing = at(SERVER, 9200);
     let _applications = [("shop", 0), ("staging", 1)].map(|(namespace, n)| {
         let db = Application::start(&format!("{namespace}-db"), &at(CLIENT, 5432 + n));
-        register(&client, namespace, &db, &proxy("db", 21_000 + n, db.address(), &[]));
+        register(
+            &client,
+            namespace,
+            &db,
+            &proxy("db", 21_000 + n, db.address(), &[]),
+        );
         let web = Application::start("web", &at(SERVER, 8080 + n));
         let mut upstreams = vec![("db", own[usize::from(n)].as_str())];
         upstreams.extend((namespace == "staging").then_some(("shop/db", crossing.as_str())));
-        register(&server, namespace, &web, &proxy("web", 21_000 + n, web.address(), &upstreams));
-        let rules = format!(r#"namespace "{namespace}" {{ service "db" {{ policy = "read" intentions = "write" }} }}"#);
+        register(
+            &server,
+            namespace,
+            &web,
+            &proxy("web", 21_000 + n, web.address(), &upstreams),
+        );
+        let service_rule = r#"service "db" { policy = "read" intentions = "write" }"#;
+        let rules = format!(r#"namespace "{namespace}" {{ {service_rule} }}"#);
         let path = format!("/v1/connect/intentions/exact?source=web&destination=db&ns={namespace}");
-        client.with_rules(&rules).put(&path, r#"{"Action":"allow"}"#).unwrap().ok();
+        client
+            .with_rules(&rules)
+            .put(&path, r#"{"Action":"allow"}"#)
+            .unwrap()
+            .ok();
         (db, web)
     });
     let reaches = |address: &str, db: &str| assert_eq!(w.until(db, || ask(address).ok()), db);

@@ -174,7 +174,10 @@ pub fn proxy(
 ) -> Value {
     let upstreams = upstreams.iter().map(|(name, bind)| {
         let bind: SocketAddr = bind.parse().expect("an address");
-        json!({"DestinationName": name, "LocalBindAddress": bind.ip(), "LocalBindPort": bind.port()})
+        json!({
+            "DestinationName": name,
+            "LocalBindAddress": bind.ip(), "LocalBindPort": bind.port()
+        })
     });
     json!({
         "Name": format!("{service}-sidecar-proxy"), "Kind": "connect-proxy", "Port": port,

@@ -93,7 +93,10 @@ fn far_settings() -> Value {
         json!({"kind": "api-gateway", "name": "edge", "address": FAR, "port": GATEWAY.entry.1}),
     ];
     services.extend(SIDECARS.map(|route| {
-        json!({"name": route.name, "port": route.protocol.port(), "connect": {"sidecar_service": {}}})
+        json!({
+            "name": route.name, "port": route.protocol.port(),
+            "connect": {"sidecar_service": {}}
+        })
     }));
     json!({"bind_addr": FAR, "retry_join": [NEAR], "retry_interval": "1s", "services": services})
 }
@@ -101,7 +104,10 @@ fn far_settings() -> Value {
 fn config_entries() -> Vec<Value> {
     // Set a long request timeout, because an endless upload never gets a response.
     let mut entries = Vec::from(SIDECARS.map(|FarRoute { name, .. }| {
-        json!({"Kind": "service-defaults", "Name": name, "Protocol": name, "LocalRequestTimeoutMs": 3_600_000})
+        json!({
+            "Kind": "service-defaults", "Name": name, "Protocol": name,
+            "LocalRequestTimeoutMs": 3_600_000
+        })
     }));
     let listener = json!({"Name": "web", "Port": GATEWAY.entry.1, "Protocol": "http2"});
     entries.push(json!({"Kind": "api-gateway", "Name": "edge", "Listeners": [listener]}));
