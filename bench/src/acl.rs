@@ -37,7 +37,7 @@ pub(crate) async fn reads(
         let token = json!({"Token": MEASURED});
         put(agent, "/v1/agent/token/default", &token).await?;
     }
-    let mut found = |row: String, figures| found(format!("{row}.acl"), figures);
+    let mut found = |row: String, metrics| found(format!("{row}.acl"), metrics);
     rows::get(cluster, time, &mut found).await?;
     rows::health(cluster, time, &mut found).await
 }
@@ -48,7 +48,7 @@ pub(crate) async fn audited_writes(
     time: Duration,
     found: RowSink<'_>,
 ) -> Result<()> {
-    let mut found = |row: String, figures| found(format!("{row}.audit"), figures);
+    let mut found = |row: String, metrics| found(format!("{row}.audit"), metrics);
     rows::kv(cluster, time, &mut found).await
 }
 

@@ -19,9 +19,9 @@ use crate::catalog;
 use crate::change_board::ChangeBoard;
 use crate::cluster::BenchCluster;
 use crate::dnsload;
-use crate::figures::{EARLIER, RowFigures};
 use crate::http::{self, BenchConnection};
 use crate::load::{self, LoadSettings};
+use crate::metrics::{EARLIER, RowMetrics};
 use crate::peer::{ReadMode, SystemKind};
 use crate::procfs::{self, ThreadTimes};
 use crate::rows::{self, RowSink};
@@ -151,8 +151,8 @@ pub(crate) async fn one(
     }
     if rows::is_wanted("register", wanted) {
         let pids = [agents.pids(), cluster.pids()].concat();
-        let figures = catalog::register_with_agent(agents.http(0), time, pids).await?;
-        found("agent.register.8".to_owned(), figures);
+        let metrics = catalog::register_with_agent(agents.http(0), time, pids).await?;
+        found("agent.register.8".to_owned(), metrics);
     }
     Ok(())
 }
@@ -163,13 +163,13 @@ async fn idle(agents: &ClientAgents, found: RowSink<'_>) -> Result<()> {
     let share = turns::idle_cpu_share(&[pid], IDLE_WATCH).await?;
     let memory = procfs::memory(pid)?;
     #[expect(clippy::cast_precision_loss, reason = "sizes far below 2^52")]
-    let figures = RowFigures::from([
+    let metrics = RowMetrics::from([
         ("rss_mib", memory.rss_kib as f64 / 1024.0),
         ("anon_mib", memory.anon_kib as f64 / 1024.0),
         ("pss_mib", memory.pss_kib as f64 / 1024.0),
         ("cpu_percent_per_server", share * 100.0),
     ]);
-    found("agent.idle".to_owned(), figures);
+    found("agent.idle".to_owned(), metrics);
     Ok(())
 }
 
@@ -200,9 +200,9 @@ async fn health(agents: &ClientAgents, time: Duration, found: RowSink<'_>) -> Re
         ("agent.health.100.index", "&index=1&wait=10s"),
     ] {
         let target = format!("{target}{more}");
-        let figures =
+        let metrics =
             load::run(&load, move |_, out| http::request(out, "GET", &target, b"")).await?;
-        found(row.to_owned(), figures);
+        found(row.to_owned(), metrics);
     }
     Ok(())
 }
@@ -298,9 +298,9 @@ pub(crate) async fn changes(cluster: &BenchCluster, data: &Path, found: RowSink<
         })
         .await?;
     let changes = f64::from(CHANGES) * f64::from(MANY);
-    let mut figures = board.figures();
-    figures.insert("cpu_us_per_op", cpu.as_secs_f64() * 1e6 / changes);
-    found(format!("agent.change.{MANY}"), figures);
+    let mut metrics = board.metrics();
+    metrics.insert("cpu_us_per_op", cpu.as_secs_f64() * 1e6 / changes);
+    found(format!("agent.change.{MANY}"), metrics);
     Ok(())
 }
 

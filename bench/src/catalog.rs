@@ -12,9 +12,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 
 use crate::cluster::BenchCluster;
-use crate::figures::RowFigures;
 use crate::http::{self, BenchConnection};
 use crate::load::{self, LoadSettings, LoadTally};
+use crate::metrics::RowMetrics;
 use crate::procfs;
 use crate::rows::{self, RowSink};
 use crate::stopwatch::BenchStopwatch;
@@ -40,7 +40,7 @@ pub(crate) async fn register(
         time,
         pids: cluster.pids(),
     };
-    let figures = load::run(&load, |n, out| {
+    let metrics = load::run(&load, |n, out| {
         http::request(
             out,
             "PUT",
@@ -49,9 +49,9 @@ pub(crate) async fn register(
         )
     })
     .await?;
-    found("register.catalog.64".to_owned(), figures);
-    let figures = register_with_agent(target, time, cluster.pids()).await?;
-    found("register.agent.8".to_owned(), figures);
+    found("register.catalog.64".to_owned(), metrics);
+    let metrics = register_with_agent(target, time, cluster.pids()).await?;
+    found("register.agent.8".to_owned(), metrics);
     Ok(())
 }
 
@@ -61,7 +61,7 @@ pub(crate) async fn register_with_agent(
     target: SocketAddr,
     time: Duration,
     pids: Vec<u32>,
-) -> Result<RowFigures> {
+) -> Result<RowMetrics> {
     let tally = Rc::new(LoadTally::default());
     let connections = 8;
     let local = tokio::task::LocalSet::new();
@@ -81,8 +81,8 @@ pub(crate) async fn register_with_agent(
         time,
         pids,
     };
-    let figures = load::measure(local, &tally, &load).await?;
-    failed.take().map_or(Ok(figures), Err)
+    let metrics = load::measure(local, &tally, &load).await?;
+    failed.take().map_or(Ok(metrics), Err)
 }
 
 /// Repeatedly registers a service with the agent and polls the catalog until the new port appears.
@@ -143,11 +143,11 @@ pub(crate) async fn health_at_follower(
         time,
         pids: cluster.pids(),
     };
-    let figures = load::run(&load, |_, out| {
+    let metrics = load::run(&load, |_, out| {
         http::request(out, "GET", "/v1/health/service/svc100", b"")
     })
     .await?;
-    found("health.100.follower".to_owned(), figures);
+    found("health.100.follower".to_owned(), metrics);
     Ok(())
 }
 
@@ -157,13 +157,13 @@ pub(crate) async fn load_many(
     instances: u64,
     found: RowSink<'_>,
 ) -> Result<()> {
-    let figures = register_many(cluster, instances).await?;
-    found(format!("load.{instances}"), figures);
+    let metrics = register_many(cluster, instances).await?;
+    found(format!("load.{instances}"), metrics);
     Ok(())
 }
 
 /// Registers the instances for [`load_many`], and returns the load time and the memory usage.
-pub(crate) async fn register_many(cluster: &BenchCluster, instances: u64) -> Result<RowFigures> {
+pub(crate) async fn register_many(cluster: &BenchCluster, instances: u64) -> Result<RowMetrics> {
     let target = cluster.client(rows::leader(cluster).await?);
     let before = rss(cluster)?;
     let clock = BenchStopwatch::start();
@@ -207,13 +207,13 @@ pub(crate) async fn register_many(cluster: &BenchCluster, instances: u64) -> Res
     }
     let now = rss(cluster)?;
     #[expect(clippy::cast_precision_loss, reason = "counts far below 2^52")]
-    let figures = RowFigures::from([
+    let metrics = RowMetrics::from([
         ("load_s", took.as_secs_f64()),
         ("rate_per_s", instances as f64 / took.as_secs_f64()),
         ("rss_mib", now),
         ("rss_grown_mib", now - before),
     ]);
-    Ok(figures)
+    Ok(metrics)
 }
 
 fn rss(cluster: &BenchCluster) -> Result<f64> {

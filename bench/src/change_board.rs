@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 
-use crate::figures::{RowFigures, percentile};
+use crate::metrics::{RowMetrics, percentile};
 use crate::stopwatch::BenchStopwatch;
 
 /// Tracks the delivery of changes. Shared by all receivers.
@@ -85,10 +85,10 @@ impl ChangeBoard {
     }
 
     /// Returns the p50 and p99 delivery latency, and the median time for a change to reach all receivers.
-    pub(crate) fn figures(&self) -> RowFigures {
+    pub(crate) fn metrics(&self) -> RowMetrics {
         let mut all = self.micros.take();
         let mut last = self.last_micros.take();
-        RowFigures::from([
+        RowMetrics::from([
             ("p50_us", percentile(&mut all, 0.5)),
             ("p99_us", percentile(&mut all, 0.99)),
             ("all_answered_ms", percentile(&mut last, 0.5) / 1e3),

@@ -10,7 +10,7 @@ use anyhow::{Context, Result, bail};
 use clap::{Parser, ValueEnum};
 
 use crate::cluster::{BenchCluster, BenchFeature, BenchSystem};
-use crate::figures::{EARLIER, RowFigures, RowSample};
+use crate::metrics::{EARLIER, RowMetrics, RowSample};
 use crate::peer::SystemKind;
 use crate::report::BenchmarkRun;
 use crate::turns::{in_turns, uninterrupted};
@@ -256,8 +256,8 @@ impl BenchmarkRunner<'_> {
     async fn round(&self, round: usize, systems: &[BenchSystem]) -> Result<()> {
         eprintln!("round {round} of {}", self.arguments.rounds);
         if self.wants(BenchmarkGroup::Fsync) || self.wants(BenchmarkGroup::Kv) {
-            let figures = rows::fsync(&self.data, Duration::from_secs(2))?;
-            self.note(round, "disk", "fsync.3".to_owned(), figures);
+            let metrics = rows::fsync(&self.data, Duration::from_secs(2))?;
+            self.note(round, "disk", "fsync.3".to_owned(), metrics);
         }
         if self.arguments.what.contains(&BenchmarkGroup::Mesh) {
             self.proxies(round).await?;
@@ -308,8 +308,8 @@ impl BenchmarkRunner<'_> {
     async fn proxies(&self, round: usize) -> Result<()> {
         let plan = self.mesh_benchmark()?;
         let data = self.data.clone();
-        let mut found = |system, row: String, figures| match figures {
-            Ok(figures) => self.note(round, system, row, figures),
+        let mut found = |system, row: String, metrics| match metrics {
+            Ok(metrics) => self.note(round, system, row, metrics),
             Err(error) => self.fail(system, &row, &error),
         };
         mesh::round(&plan, round, &data, &mut found).await
@@ -321,8 +321,8 @@ impl BenchmarkRunner<'_> {
         let data = self.data.clone();
         let arguments = self.arguments;
         let weft = weft.map(|system| (system, &arguments.hosts[..]));
-        let mut found = |system, row: String, figures| match figures {
-            Ok(figures) => self.note(round, system, row, figures),
+        let mut found = |system, row: String, metrics| match metrics {
+            Ok(metrics) => self.note(round, system, row, metrics),
             Err(error) => self.fail(system, &row, &error),
         };
         mesh::gateway::round(&plan, round, &data, weft, &mut found).await
@@ -331,8 +331,8 @@ impl BenchmarkRunner<'_> {
     /// Runs the high-latency link benchmarks for each build in sequence.
     async fn delays(&self, round: usize, builds: &[&BenchSystem]) -> Result<()> {
         let plan = self.mesh_benchmark()?;
-        let mut found = |system, row: String, figures| match figures {
-            Ok(figures) => self.note(round, system, row, figures),
+        let mut found = |system, row: String, metrics| match metrics {
+            Ok(metrics) => self.note(round, system, row, metrics),
             Err(error) => self.fail(system, &row, &error),
         };
         for build in builds {
@@ -345,8 +345,8 @@ impl BenchmarkRunner<'_> {
     async fn fleet(&self, round: usize, what: BenchmarkGroup, system: &BenchSystem) {
         let options = &self.arguments.fleet;
         let wanted = &self.arguments.rows;
-        let mut found = |row: String, figures| match figures {
-            Ok(figures) => self.note(round, system.name, row, figures),
+        let mut found = |row: String, metrics| match metrics {
+            Ok(metrics) => self.note(round, system.name, row, metrics),
             Err(error) => self.fail(system.name, &row, &error),
         };
         let ended = match what {
@@ -401,7 +401,7 @@ impl BenchmarkRunner<'_> {
             }
             let time = Duration::from_secs(u64::from(self.arguments.seconds));
             let mut found =
-                |row: String, figures: RowFigures| self.note(round, system.name, row, figures);
+                |row: String, metrics: RowMetrics| self.note(round, system.name, row, metrics);
             let ended = match what {
                 BenchmarkGroup::Idle => rows::idle(&cluster, &mut found).await,
                 BenchmarkGroup::Kv => rows::kv(&cluster, time, &mut found).await,
@@ -463,7 +463,7 @@ impl BenchmarkRunner<'_> {
             let data = self.data.clone();
             let wanted = &self.arguments.rows;
             let mut found =
-                |row: String, figures: RowFigures| self.note(round, system.name, row, figures);
+                |row: String, metrics: RowMetrics| self.note(round, system.name, row, metrics);
             let ended = match what {
                 BenchmarkGroup::Acl => acl::reads(&cluster, time, &mut found).await,
                 BenchmarkGroup::Audit => acl::audited_writes(&cluster, time, &mut found).await,
@@ -475,7 +475,7 @@ impl BenchmarkRunner<'_> {
                     agents::production::rows(&cluster, time, &data, wanted, &mut found).await
                 }
                 BenchmarkGroup::Specialists => {
-                    let mut found = |system, row, figures| self.note(round, system, row, figures);
+                    let mut found = |system, row, metrics| self.note(round, system, row, metrics);
                     specialists::compare(&cluster, time, &data, &mut found).await
                 }
                 BenchmarkGroup::Views => agents::changes(&cluster, &data, &mut found).await,
@@ -524,7 +524,7 @@ impl BenchmarkRunner<'_> {
                 continue;
             }
             let mut found =
-                |row: String, figures: RowFigures| self.note(round, system.name, row, figures);
+                |row: String, metrics: RowMetrics| self.note(round, system.name, row, metrics);
             let ended = match what {
                 BenchmarkGroup::Start => failover::start(system, hosts, &data, &mut found).await,
                 BenchmarkGroup::Restart => {
@@ -555,8 +555,8 @@ impl BenchmarkRunner<'_> {
         }
     }
 
-    fn note(&self, round: usize, system: &'static str, row: String, figures: RowFigures) {
-        let shown: Vec<String> = figures
+    fn note(&self, round: usize, system: &'static str, row: String, metrics: RowMetrics) {
+        let shown: Vec<String> = metrics
             .iter()
             .map(|(name, value)| format!("{name} {value:.1}"))
             .collect();
@@ -565,7 +565,7 @@ impl BenchmarkRunner<'_> {
             row,
             system,
             round,
-            figures,
+            metrics,
         });
     }
 

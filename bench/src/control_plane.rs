@@ -82,17 +82,17 @@ pub(crate) async fn proxies(
             board.wait_all(count, CHANGE_LIMIT).await?;
         }
         let cpu = (procfs::cpu(pid)? - cpu).as_secs_f64() * 1e6;
-        let mut figures = board.figures();
+        let mut metrics = board.metrics();
         let operations = f64::from(CHANGES) * f64::from(PROXIES);
         #[expect(clippy::cast_precision_loss, reason = "sizes far below 2^52")]
-        figures.extend([
+        metrics.extend([
             ("cpu_us_per_op", cpu / operations),
             ("rss_mib", procfs::memory(pid)?.rss_kib as f64 / 1024.0),
         ]);
-        anyhow::Ok(figures)
+        anyhow::Ok(metrics)
     };
-    let figures = LocalSet::new().run_until(measured).await?;
-    found(format!("proxy.change.{PROXIES}"), figures);
+    let metrics = LocalSet::new().run_until(measured).await?;
+    found(format!("proxy.change.{PROXIES}"), metrics);
     Ok(())
 }
 

@@ -10,8 +10,8 @@ use quinn_udp::{Transmit, UdpSocketState};
 use tokio::net::UdpSocket;
 use tokio::task::JoinSet;
 
-use crate::figures::RowFigures;
 use crate::load::{LoadSettings, LoadTally, measure};
+use crate::metrics::RowMetrics;
 use crate::openloop::{ANSWER_LIMIT, OpenLoad, OpenTally, RequestSchedule};
 use crate::stopwatch::BenchStopwatch;
 
@@ -35,7 +35,7 @@ pub(crate) fn question(name: &str, kind: u16) -> Vec<u8> {
 }
 
 /// Repeats the query continuously. An answer with a code other than NOERROR, or without records, counts as a failure.
-pub(crate) async fn run(load: &LoadSettings, packet: Vec<u8>) -> Result<RowFigures> {
+pub(crate) async fn run(load: &LoadSettings, packet: Vec<u8>) -> Result<RowMetrics> {
     let tally = Rc::new(LoadTally::default());
     let local = tokio::task::LocalSet::new();
     for _ in 0..load.connections {

@@ -8,8 +8,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 
 use crate::cluster::{BenchCluster, BenchSystem};
-use crate::figures::{RowFigures, percentile};
 use crate::http::BenchConnection;
+use crate::metrics::{RowMetrics, percentile};
 use crate::peer::ReadMode;
 use crate::procfs;
 use crate::rows::{RowSink, fill, value};
@@ -43,7 +43,7 @@ pub(crate) async fn start(
         .context("the first write")?;
         found(
             format!("start.{servers}"),
-            RowFigures::from([("first_write_ms", millis(clock.elapsed()))]),
+            RowMetrics::from([("first_write_ms", millis(clock.elapsed()))]),
         );
     }
     Ok(())
@@ -85,13 +85,13 @@ pub(crate) async fn restart(
     .context("the first write after the restart")?;
     #[expect(clippy::cast_precision_loss, reason = "sizes far below 2^52")]
     let rss = memory.rss_kib as f64 / 1024.0;
-    let figures = RowFigures::from([
+    let metrics = RowMetrics::from([
         ("first_stale_read_ms", millis(took)),
         ("first_write_ms", millis(clock.elapsed())),
         ("cpu_ms", millis(cpu)),
         ("rss_mib", rss),
     ]);
-    found(format!("restart.{keys}"), figures);
+    found(format!("restart.{keys}"), metrics);
     Ok(())
 }
 
@@ -163,7 +163,7 @@ pub(crate) async fn failover(
     }
     let lost = lost(&cluster, &accepted).await?;
     #[expect(clippy::cast_precision_loss, reason = "counts far below 2^52")]
-    let figures = RowFigures::from([
+    let metrics = RowMetrics::from([
         ("gap_p50_ms", percentile(&mut gaps, 0.5)),
         ("gap_max_ms", percentile(&mut gaps, 1.0)),
         ("kills", kills as f64),
@@ -171,7 +171,7 @@ pub(crate) async fn failover(
         ("failed", failed as f64),
         ("lost", lost as f64),
     ]);
-    found("failover".to_owned(), figures);
+    found("failover".to_owned(), metrics);
     Ok(())
 }
 

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 
-use crate::figures::{RowFigures, percentile};
 use crate::http::BenchConnection;
+use crate::metrics::{RowMetrics, percentile};
 use crate::procfs;
 use crate::stopwatch::BenchStopwatch;
 use crate::turns;
@@ -69,7 +69,7 @@ impl LoadTally {
 pub(crate) async fn run(
     load: &LoadSettings,
     make: impl Fn(u64, &mut Vec<u8>) + 'static,
-) -> Result<RowFigures> {
+) -> Result<RowMetrics> {
     let tally = Rc::new(LoadTally::default());
     let make = Rc::new(make);
     let local = tokio::task::LocalSet::new();
@@ -87,25 +87,25 @@ pub(crate) async fn measure(
     local: tokio::task::LocalSet,
     tally: &LoadTally,
     load: &LoadSettings,
-) -> Result<RowFigures> {
+) -> Result<RowMetrics> {
     let measured = turns::measure(&local, WARM_UP, load.time, &load.pids, &tally.measuring).await?;
     tally.over.set(true);
-    figures(
+    summarize(
         tally,
         measured.elapsed,
         measured.cpu,
-        measured.own_cpu,
+        measured.generator_cpu,
         &load.pids,
     )
 }
 
-fn figures(
+fn summarize(
     tally: &LoadTally,
     took: Duration,
     cpu: Duration,
-    own: Duration,
+    generator_cpu: Duration,
     pids: &[u32],
-) -> Result<RowFigures> {
+) -> Result<RowMetrics> {
     let done = tally.done.get();
     let failed = tally.failed.get();
     if done == 0 {
@@ -121,12 +121,15 @@ fn figures(
         #[expect(clippy::cast_precision_loss, reason = "sizes far below 2^52")]
         rss.push(procfs::memory(*pid)?.rss_kib as f64 / 1024.0);
     }
-    Ok(RowFigures::from([
+    Ok(RowMetrics::from([
         ("rate_per_s", done / took.as_secs_f64()),
         ("p50_us", percentile(&mut micros, 0.5)),
         ("p99_us", percentile(&mut micros, 0.99)),
         ("cpu_us_per_op", cpu.as_secs_f64() * 1e6 / done),
-        ("generator_cpu_us_per_op", own.as_secs_f64() * 1e6 / done),
+        (
+            "generator_cpu_us_per_op",
+            generator_cpu.as_secs_f64() * 1e6 / done,
+        ),
         ("rss_mib", rss.into_iter().fold(0.0, f64::max)),
         ("failed", failed),
     ]))

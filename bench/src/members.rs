@@ -12,8 +12,8 @@ use tokio::task::LocalSet;
 
 use crate::agents::ClientAgents;
 use crate::cluster::{BenchCluster, BenchSystem};
-use crate::figures::{RowFigures, median};
 use crate::http::{self, BenchConnection};
+use crate::metrics::{RowMetrics, median};
 use crate::procfs::{self, ThreadTimes};
 use crate::rows::RowSink;
 use crate::scale::{self, GrowthLimit, total};
@@ -59,32 +59,32 @@ pub(crate) async fn members(
     let mut sizes = Vec::new();
     for size in SIZES {
         let cluster = BenchCluster::ready(system, &[host], data).await?;
-        let figures = LocalSet::new().run_until(one(&cluster, size, data)).await;
-        let figures = figures.with_context(|| format!("{size} members"))?;
-        sizes.push((f64::from(size), figures.clone()));
-        found(format!("members.{size}"), figures);
+        let metrics = LocalSet::new().run_until(one(&cluster, size, data)).await;
+        let metrics = metrics.with_context(|| format!("{size} members"))?;
+        sizes.push((f64::from(size), metrics.clone()));
+        found(format!("members.{size}"), metrics);
     }
     // Skip the smallest pool, whose fixed costs would hide a metric that grows too fast.
     found(EXPONENTS.to_owned(), scale::exponents(&sizes[1..], &GROWTH));
     Ok(())
 }
 
-async fn one(cluster: &BenchCluster, size: u16, data: &Path) -> Result<RowFigures> {
+async fn one(cluster: &BenchCluster, size: u16, data: &Path) -> Result<RowMetrics> {
     let server = cluster.client(0);
     let mut pool = SimulatedPool::start(size).await?;
     let clock = BenchStopwatch::start();
     let join = format!("/v1/agent/join/{}", simulated_pool::address(0));
     BenchConnection::open(server).await?.put(&join, "").await?;
     wait_for_newest(server, &pool).await?;
-    let mut figures = RowFigures::from([("load_s", clock.elapsed().as_secs_f64())]);
+    let mut metrics = RowMetrics::from([("load_s", clock.elapsed().as_secs_f64())]);
 
     let clock = BenchStopwatch::start();
     let agent = ClientAgents::ready(cluster, 1, data).await?;
-    figures.insert("agent_start_ms", millis(clock.elapsed()));
+    metrics.insert("agent_start_ms", millis(clock.elapsed()));
 
     tokio::time::sleep(SETTLE).await;
     let (of_server, of_agent) = tokio::try_join!(idle(cluster.pids()[0]), idle(agent.pids()[0]))?;
-    figures.extend([
+    metrics.extend([
         ("cpu_percent_per_server", of_server.cpu_percent),
         ("rss_mib", of_server.rss_mib),
         ("anon_mib", of_server.anon_mib),
@@ -101,7 +101,7 @@ async fn one(cluster: &BenchCluster, size: u16, data: &Path) -> Result<RowFigure
         wait_for_newest(server, &pool).await?;
         joins.push(millis(clock.elapsed()));
     }
-    figures.insert("join_ms", median(&joins));
+    metrics.insert("join_ms", median(&joins));
 
     let threads = ThreadTimes::of(&cluster.pids())?;
     for _ in 0..BURST_JOINS {
@@ -109,13 +109,13 @@ async fn one(cluster: &BenchCluster, size: u16, data: &Path) -> Result<RowFigure
     }
     wait_for_newest(server, &pool).await?;
     tokio::time::sleep(BURST_WATCH).await;
-    figures.insert("burst_cpu_ms", millis(threads.used_since()?));
+    metrics.insert("burst_cpu_ms", millis(threads.used_since()?));
 
     let healthy = gossip_checks(server, "/v1/health/state/passing").await?;
     // The server and the agent are members too.
     let all = usize::from(pool.count()) + 2;
     ensure!(healthy == all, "{healthy} of {all} nodes are healthy");
-    Ok(figures)
+    Ok(metrics)
 }
 
 struct IdleCost {

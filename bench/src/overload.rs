@@ -16,9 +16,9 @@ use tokio::task::{LocalSet, spawn_local};
 use crate::catalog;
 use crate::cluster::{BenchCluster, BenchSystem};
 use crate::dnsload;
-use crate::figures::{RowFigures, median, percentile};
 use crate::http::{self, BenchConnection};
 use crate::mesh::application::{ApplicationProtocol, BenchApplication};
+use crate::metrics::{RowMetrics, median, percentile};
 use crate::openloop::{
     self, ANSWER_LIMIT, LoadWindow, MakeRequest, OpenLoad, OpenTally, WINDOW, window_at,
 };
@@ -109,7 +109,7 @@ pub(crate) async fn overload(
             row(&cluster, kind).await
         };
         match measured.await {
-            Ok(figures) => found(name.to_owned(), figures),
+            Ok(metrics) => found(name.to_owned(), metrics),
             // Keep the error and continue with the remaining kinds of request.
             Err(error) => failed = Err(error.context(name)),
         }
@@ -157,7 +157,7 @@ impl Drop for CpuShares {
     }
 }
 
-async fn row(cluster: &BenchCluster, kind: OverloadKind) -> Result<RowFigures> {
+async fn row(cluster: &BenchCluster, kind: OverloadKind) -> Result<RowMetrics> {
     let leader = rows::leader(cluster).await?;
     let traffic = OverloadTraffic::new(cluster, kind, leader).await?;
     LocalSet::new()
@@ -170,7 +170,7 @@ async fn row(cluster: &BenchCluster, kind: OverloadKind) -> Result<RowFigures> {
             }
             let board = watch_health(cluster, leader).await?;
             let term = cluster.term(leader).await?;
-            let (served, mut figures) = traffic.surge(peak).await?;
+            let (served, mut metrics) = traffic.surge(peak).await?;
             board.over.set(true);
             peaks.extend(traffic.peak_samples(rate).await);
             let peak = median(&peaks);
@@ -181,12 +181,12 @@ async fn row(cluster: &BenchCluster, kind: OverloadKind) -> Result<RowFigures> {
                 memory = procfs::peak_rss_kib(pid)?.max(memory);
             }
             #[expect(clippy::cast_precision_loss, reason = "numbers far below 2^52")]
-            figures.extend([
+            metrics.extend([
                 ("peak_per_s", peak),
-                ("sent_times_peak", figures["sent_per_s"] / peak),
+                ("sent_times_peak", metrics["sent_per_s"] / peak),
                 (
                     "unconnected_times_peak",
-                    figures["unconnected_per_s"] / peak,
+                    metrics["unconnected_per_s"] / peak,
                 ),
                 ("goodput_percent", 100.0 * served / peak),
                 ("terms_passed", terms as f64),
@@ -197,7 +197,7 @@ async fn row(cluster: &BenchCluster, kind: OverloadKind) -> Result<RowFigures> {
                 ("report_gap_ms", board.report_gap.get().as_secs_f64() * 1e3),
                 ("rss_peak_mib", memory as f64 / 1024.0),
             ]);
-            Ok(figures)
+            Ok(metrics)
         })
         .await
 }
@@ -309,7 +309,7 @@ impl OverloadTraffic {
     }
 
     /// Sends the surge. Returns the number of requests served per second during the surge, and the remaining metrics.
-    async fn surge(&self, peak: f64) -> Result<(f64, RowFigures)> {
+    async fn surge(&self, peak: f64) -> Result<(f64, RowMetrics)> {
         let steady = self.load(
             STEADY_SHARE * peak,
             STEADY_CONNECTIONS,
@@ -340,7 +340,7 @@ impl OverloadTraffic {
         let seconds = SURGE_TIME.saturating_sub(SURGE_RAMP / 2).as_secs_f64();
         let windows = steady.windows();
         let recovery = recovery(&windows, window_at(from), window_at(to));
-        let figures = RowFigures::from([
+        let metrics = RowMetrics::from([
             (
                 "sent_per_s",
                 f64::from(sent) / seconds + STEADY_SHARE * peak,
@@ -352,7 +352,7 @@ impl OverloadTraffic {
             ("refused_per_s", f64::from(refused) / seconds),
             ("recovery_s", recovery.unwrap_or(AFTER).as_secs_f64()),
         ]);
-        Ok((served, figures))
+        Ok((served, metrics))
     }
 }
 

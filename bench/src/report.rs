@@ -8,7 +8,7 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
-use crate::figures::{EARLIER, RowSample, median, over_rounds, ratios_by_round};
+use crate::metrics::{EARLIER, RowSample, median, over_rounds, ratios_by_round};
 use crate::{fleet, members, scale};
 
 /// A complete run: its environment and all results.
@@ -151,7 +151,7 @@ impl BenchmarkRun {
                 let _ = writeln!(
                     out,
                     "| {row} | {system} | {} | {} |",
-                    self.figures(&row, system),
+                    self.format_metrics(&row, system),
                     self.ratios(&row, system)
                 );
             }
@@ -204,16 +204,16 @@ impl BenchmarkRun {
         systems
     }
 
-    fn figures(&self, row: &str, system: &str) -> String {
+    fn format_metrics(&self, row: &str, system: &str) -> String {
         match row {
             scale::EXPONENTS => return self.exponents(row, system, &scale::GROWTH),
             members::EXPONENTS => return self.exponents(row, system, &members::GROWTH),
             _ => {}
         }
         let mut parts = Vec::new();
-        for (heading, figure, digits) in COLUMNS {
-            let values = over_rounds(&self.samples, row, system, figure);
-            if values.is_empty() || (figure == "failed" && values.iter().all(|v| *v == 0.0)) {
+        for (heading, metric, digits) in COLUMNS {
+            let values = over_rounds(&self.samples, row, system, metric);
+            if values.is_empty() || (metric == "failed" && values.iter().all(|v| *v == 0.0)) {
                 continue;
             }
             if row.ends_with(fleet::change::RATIO_SUFFIX) {
@@ -221,7 +221,7 @@ impl BenchmarkRun {
                 continue;
             }
             let mut part = format!("{heading} {}", number(median(&values), digits));
-            if values.len() > 1 && matches!(figure, "cpu_us_per_op" | "cpu_s_per_gib") {
+            if values.len() > 1 && matches!(metric, "cpu_us_per_op" | "cpu_s_per_gib") {
                 let least = values.iter().copied().fold(f64::INFINITY, f64::min);
                 let _ = write!(part, " (min {})", number(least, digits));
             }
@@ -234,7 +234,7 @@ impl BenchmarkRun {
     fn exponents(&self, row: &str, system: &str, limits: &[scale::GrowthLimit]) -> String {
         let mut parts = Vec::new();
         for growth in limits {
-            let values = over_rounds(&self.samples, row, system, growth.figure);
+            let values = over_rounds(&self.samples, row, system, growth.metric);
             let heading = growth.heading;
             let exponent = median(&values);
             if exponent > growth.exponent_max {
@@ -261,9 +261,9 @@ impl BenchmarkRun {
             return String::new();
         }
         let mut parts = Vec::new();
-        for (name, figure, less) in RATIOS {
-            let ours = over_rounds(&self.samples, row, system, figure);
-            let theirs = over_rounds(&self.samples, row, peer, figure);
+        for (name, metric, less) in RATIOS {
+            let ours = over_rounds(&self.samples, row, system, metric);
+            let theirs = over_rounds(&self.samples, row, peer, metric);
             if ours.is_empty()
                 || theirs.is_empty()
                 || median(&theirs) == 0.0
@@ -301,22 +301,22 @@ impl BenchmarkRun {
             "weft, watched" | "weft, access log" => ("weft", "weft's"),
             _ => return None,
         };
-        let figures = [
+        let metrics = [
             "cpu_us_per_op",
             "cpu_s_per_gib",
             "cpu_percent_per_server",
             "cpu_ms",
         ];
-        let mut ratios = figures
+        let mut ratios = metrics
             .into_iter()
-            .map(|figure| ratios_by_round(&self.samples, row, system, other, figure));
+            .map(|metric| ratios_by_round(&self.samples, row, system, other, metric));
         let ratios = ratios.find(|ratios| !ratios.is_empty())?;
         Some(format!("uses {:.2} of {label} CPU", median(&ratios)))
     }
 
     pub(crate) fn to_json(&self) -> Value {
         let samples = self.samples.iter().map(
-            |s| json!({"row": s.row, "system": s.system, "round": s.round, "figures": s.figures}),
+            |s| json!({"row": s.row, "system": s.system, "round": s.round, "figures": s.metrics}),
         );
         let failures = self
             .failures
@@ -358,14 +358,14 @@ fn number(value: f64, digits: usize) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::figures::RowFigures;
+    use crate::metrics::RowMetrics;
 
     fn sample(system: &'static str, round: usize, cpu: f64) -> RowSample {
         RowSample {
             row: "kv.put.64".into(),
             system,
             round,
-            figures: RowFigures::from([("cpu_us_per_op", cpu), ("rate_per_s", 6000.0)]),
+            metrics: RowMetrics::from([("cpu_us_per_op", cpu), ("rate_per_s", 6000.0)]),
         }
     }
 
@@ -437,7 +437,7 @@ mod tests {
             row: "mesh.http.paced.2000".into(),
             system,
             round,
-            figures: RowFigures::from([("p99_us", p99)]),
+            metrics: RowMetrics::from([("p99_us", p99)]),
         });
         let text = table(2, samples.into());
         assert!(text.contains("| p99 0.40 / 1.20 of its p99 |"), "{text}");
@@ -449,7 +449,7 @@ mod tests {
             row: scale::EXPONENTS.into(),
             system: "weft",
             round: 1,
-            figures: RowFigures::from([("load_s", 1.0), ("read_cpu_us", 0.5)]),
+            metrics: RowMetrics::from([("load_s", 1.0), ("read_cpu_us", 0.5)]),
         };
         let text = table(1, vec![sample]);
         assert!(

@@ -10,9 +10,9 @@ use anyhow::{Context, Result, bail};
 
 use crate::cluster::BenchCluster;
 use crate::dnsload;
-use crate::figures::{RowFigures, percentile};
 use crate::http;
 use crate::load::{self, LoadSettings};
+use crate::metrics::{RowMetrics, percentile};
 use crate::peer::ReadMode;
 use crate::procfs;
 use crate::stopwatch::BenchStopwatch;
@@ -29,7 +29,7 @@ const A: u16 = 1;
 const SRV: u16 = 33;
 
 /// Callback that receives the name and metrics of each finished benchmark.
-pub(crate) type RowSink<'f> = &'f mut dyn FnMut(String, RowFigures);
+pub(crate) type RowSink<'f> = &'f mut dyn FnMut(String, RowMetrics);
 
 /// Returns whether a benchmark is selected. `name` is the part of its name after the first dot. `wanted` lists prefixes
 /// of such names, and an empty list selects all benchmarks.
@@ -66,13 +66,13 @@ pub(crate) async fn idle(cluster: &BenchCluster, found: RowSink<'_>) -> Result<(
     };
     #[expect(clippy::cast_precision_loss, reason = "three servers")]
     let per_server = share * 100.0 / pids.len() as f64;
-    let figures = RowFigures::from([
+    let metrics = RowMetrics::from([
         ("rss_mib", mean(|m| m.rss_kib)),
         ("anon_mib", mean(|m| m.anon_kib)),
         ("pss_mib", mean(|m| m.pss_kib)),
         ("cpu_percent_per_server", per_server),
     ]);
-    found("idle".to_owned(), figures);
+    found("idle".to_owned(), metrics);
     Ok(())
 }
 
@@ -89,11 +89,11 @@ pub(crate) async fn kv(cluster: &BenchCluster, time: Duration, found: RowSink<'_
         };
         // Use different values for each number of connections, so that no write repeats an existing value.
         let salt = u64::try_from(connections)? * 1_000_000_000;
-        let figures = load::run(&load, move |n, out| {
+        let metrics = load::run(&load, move |n, out| {
             kind.put(out, &key(n), &value(salt + n))
         })
         .await?;
-        found(format!("kv.put.{connections}"), figures);
+        found(format!("kv.put.{connections}"), metrics);
     }
     Ok(())
 }
@@ -117,15 +117,15 @@ pub(crate) async fn get(cluster: &BenchCluster, time: Duration, found: RowSink<'
                 time,
                 pids: cluster.pids(),
             };
-            let figures = load::run(&load, move |n, out| {
+            let metrics = load::run(&load, move |n, out| {
                 kind.get(out, &key(n.wrapping_mul(7_919)), mode)
             })
             .await?;
-            found(format!("kv.get.{}.64.{place}", mode.name()), figures);
+            found(format!("kv.get.{}.64.{place}", mode.name()), metrics);
         }
     }
-    let figures = read_one_by_one(cluster, leader, time).await?;
-    found("kv.get.default.1.leader".to_owned(), figures);
+    let metrics = read_one_by_one(cluster, leader, time).await?;
+    found("kv.get.default.1.leader".to_owned(), metrics);
     Ok(())
 }
 
@@ -138,8 +138,8 @@ pub(crate) async fn lease_reads(
 ) -> Result<()> {
     let leader = leader(cluster).await?;
     fill(cluster, leader, KEYS, 64).await?;
-    let figures = read_one_by_one(cluster, leader, time).await?;
-    found("kv.get.lease.1.leader".to_owned(), figures);
+    let metrics = read_one_by_one(cluster, leader, time).await?;
+    found("kv.get.lease.1.leader".to_owned(), metrics);
     Ok(())
 }
 
@@ -147,7 +147,7 @@ async fn read_one_by_one(
     cluster: &BenchCluster,
     leader: usize,
     time: Duration,
-) -> Result<RowFigures> {
+) -> Result<RowMetrics> {
     let kind = cluster.kind;
     let load = LoadSettings {
         target: cluster.client(leader),
@@ -214,11 +214,11 @@ pub(crate) async fn health(
             time,
             pids: cluster.pids(),
         };
-        let mut figures =
+        let mut metrics =
             load::run(&load, move |_, out| http::request(out, "GET", &target, b"")).await?;
         #[expect(clippy::cast_precision_loss, reason = "some 70 kB")]
-        figures.insert("body_bytes", body.len() as f64);
-        found(format!("health.{instances}"), figures);
+        metrics.insert("body_bytes", body.len() as f64);
+        found(format!("health.{instances}"), metrics);
     }
     Ok(())
 }
@@ -234,8 +234,8 @@ pub(crate) async fn dns(cluster: &BenchCluster, time: Duration, found: RowSink<'
             time,
             pids: cluster.pids(),
         };
-        let figures = dnsload::run(&load, dnsload::question("svc10.service.consul", kind)).await?;
-        found(name.to_owned(), figures);
+        let metrics = dnsload::run(&load, dnsload::question("svc10.service.consul", kind)).await?;
+        found(name.to_owned(), metrics);
     }
     Ok(())
 }
@@ -304,7 +304,7 @@ pub(crate) async fn leader(cluster: &BenchCluster) -> Result<usize> {
 
 /// Measures the disk as a baseline for the write benchmarks. Three concurrent writers each repeat a 4 KiB write and an
 /// fdatasync on a preallocated file.
-pub(crate) fn fsync(data: &Path, time: Duration) -> Result<RowFigures> {
+pub(crate) fn fsync(data: &Path, time: Duration) -> Result<RowMetrics> {
     let writers: Vec<_> = (0..3)
         .map(|_| {
             std::thread::spawn({
@@ -319,7 +319,7 @@ pub(crate) fn fsync(data: &Path, time: Duration) -> Result<RowFigures> {
     }
     #[expect(clippy::cast_precision_loss, reason = "counts far below 2^52")]
     let rate = micros.len() as f64 / time.as_secs_f64();
-    Ok(RowFigures::from([
+    Ok(RowMetrics::from([
         ("rate_per_s", rate),
         ("p50_us", percentile(&mut micros, 0.5)),
         ("p99_us", percentile(&mut micros, 0.99)),

@@ -12,9 +12,9 @@ use anyhow::{Context, Result};
 use crate::catalog::{self, PER_SERVICE};
 use crate::cluster::{BenchCluster, BenchSystem};
 use crate::failover;
-use crate::figures::{RowFigures, median};
 use crate::http;
 use crate::load::{self, LoadSettings};
+use crate::metrics::{RowMetrics, median};
 use crate::procfs;
 use crate::rows::{self, RowSink};
 use crate::stopwatch::{BenchStopwatch, millis};
@@ -36,7 +36,7 @@ pub(crate) const EXPONENTS: &str = "scale.exponents";
 
 /// The maximum exponent with which a metric may grow with the cluster size. 1 means linear, and 0 means constant.
 pub(crate) struct GrowthLimit {
-    pub(crate) figure: &'static str,
+    pub(crate) metric: &'static str,
     pub(crate) heading: &'static str,
     pub(crate) exponent_max: f64,
 }
@@ -57,17 +57,17 @@ pub(crate) const GROWTH: [GrowthLimit; 11] = [
     constant("change_kib", "change bytes"),
 ];
 
-pub(crate) const fn total(figure: &'static str, heading: &'static str) -> GrowthLimit {
+pub(crate) const fn total(metric: &'static str, heading: &'static str) -> GrowthLimit {
     GrowthLimit {
-        figure,
+        metric,
         heading,
         exponent_max: 1.05,
     }
 }
 
-const fn constant(figure: &'static str, heading: &'static str) -> GrowthLimit {
+const fn constant(metric: &'static str, heading: &'static str) -> GrowthLimit {
     GrowthLimit {
-        figure,
+        metric,
         heading,
         exponent_max: 0.1,
     }
@@ -89,32 +89,32 @@ pub(crate) async fn scale(
             seconds.push(catalog::register_many(&cluster, instances.into()).await?["load_s"]);
         }
         let mut cluster = BenchCluster::ready(system, hosts, data).await?;
-        let figures = one(&mut cluster, instances, time).await;
-        let mut figures = figures.with_context(|| format!("{instances} instances"))?;
-        seconds.push(figures["load_s"]);
+        let metrics = one(&mut cluster, instances, time).await;
+        let mut metrics = metrics.with_context(|| format!("{instances} instances"))?;
+        seconds.push(metrics["load_s"]);
         let seconds = median(&seconds);
-        figures.extend([
+        metrics.extend([
             ("load_s", seconds),
             ("rate_per_s", f64::from(instances) / seconds),
         ]);
-        sizes.push((f64::from(instances), figures.clone()));
-        found(format!("scale.{instances}"), figures);
+        sizes.push((f64::from(instances), metrics.clone()));
+        found(format!("scale.{instances}"), metrics);
     }
     found(EXPONENTS.to_owned(), exponents(&sizes, &GROWTH));
     Ok(())
 }
 
 /// Returns the growth exponent of each metric in `limits` that is positive at all sizes.
-pub(crate) fn exponents(sizes: &[(f64, RowFigures)], limits: &[GrowthLimit]) -> RowFigures {
-    let mut exponents = RowFigures::new();
-    for &GrowthLimit { figure, .. } in limits {
-        let points = sizes.iter().filter_map(|(size, figures)| {
-            let value = figures.get(figure).filter(|value| **value > 0.0)?;
+pub(crate) fn exponents(sizes: &[(f64, RowMetrics)], limits: &[GrowthLimit]) -> RowMetrics {
+    let mut exponents = RowMetrics::new();
+    for &GrowthLimit { metric, .. } in limits {
+        let points = sizes.iter().filter_map(|(size, metrics)| {
+            let value = metrics.get(metric).filter(|value| **value > 0.0)?;
             Some((size.ln(), value.ln()))
         });
         let points: Vec<_> = points.collect();
         if points.len() == sizes.len() {
-            exponents.insert(figure, slope(&points));
+            exponents.insert(metric, slope(&points));
         }
     }
     exponents
@@ -131,11 +131,11 @@ fn slope(points: &[(f64, f64)]) -> f64 {
     products.sum::<f64>() / squares.sum::<f64>()
 }
 
-async fn one(cluster: &mut BenchCluster, instances: u32, time: Duration) -> Result<RowFigures> {
-    let mut figures = catalog::register_many(cluster, instances.into()).await?;
-    let each = figures["rss_grown_mib"] * 1024.0 / f64::from(instances);
-    figures.insert("kib_per_instance", each);
-    figures.insert("cpu_percent_per_server", idle(cluster).await?);
+async fn one(cluster: &mut BenchCluster, instances: u32, time: Duration) -> Result<RowMetrics> {
+    let mut metrics = catalog::register_many(cluster, instances.into()).await?;
+    let each = metrics["rss_grown_mib"] * 1024.0 / f64::from(instances);
+    metrics.insert("kib_per_instance", each);
+    metrics.insert("cpu_percent_per_server", idle(cluster).await?);
 
     let leader = rows::leader(cluster).await?;
     let load = |connections| LoadSettings {
@@ -152,22 +152,22 @@ async fn one(cluster: &mut BenchCluster, instances: u32, time: Duration) -> Resu
         http::request(out, "PUT", "/v1/catalog/register", body.as_bytes());
     };
     let registered = load::run(&load(32), register).await?;
-    figures.insert("read_cpu_us", read["cpu_us_per_op"]);
-    figures.insert("registration_cpu_us", registered["cpu_us_per_op"]);
+    metrics.insert("read_cpu_us", read["cpu_us_per_op"]);
+    metrics.insert("registration_cpu_us", registered["cpu_us_per_op"]);
 
     // Choose ports that the registrations above did not leave in place, so that each request is a real change.
     let change = |number: u32| catalog::instance(0, CHANGED / 2 + u64::from(number));
     let cost = watch::cost_of_change(cluster, path, WATCHERS, change).await?;
-    figures.insert("change_cpu_us", cost.cpu.as_secs_f64() * 1e6);
+    metrics.insert("change_cpu_us", cost.cpu.as_secs_f64() * 1e6);
     #[expect(clippy::cast_precision_loss, reason = "some MiB")]
-    figures.insert("change_kib", cost.bytes as f64 / 1024.0);
+    metrics.insert("change_kib", cost.bytes as f64 / 1024.0);
 
     let clock = BenchStopwatch::start();
     watch::download(cluster.client(leader), "/v1/snapshot").await?;
-    figures.insert("snapshot_ms", millis(clock.elapsed()));
+    metrics.insert("snapshot_ms", millis(clock.elapsed()));
     let restarted = restart(cluster, (leader + 1) % 3, instances).await?;
-    figures.insert("first_stale_read_ms", millis(restarted));
-    Ok(figures)
+    metrics.insert("first_stale_read_ms", millis(restarted));
+    Ok(metrics)
 }
 
 /// Returns the average CPU usage of an idle server, in percent of one CPU.

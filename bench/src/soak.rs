@@ -15,8 +15,8 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 
 use crate::cluster::{BenchCluster, BenchSystem};
-use crate::figures::RowFigures;
 use crate::http::{self, BenchConnection};
+use crate::metrics::RowMetrics;
 use crate::procfs;
 use crate::rows::{RowSink, value};
 use crate::stopwatch::BenchStopwatch;
@@ -76,7 +76,7 @@ pub(crate) async fn soak(
     cluster.wait_ready().await?;
     let lost = lost(&cluster, hosts.len(), &oracle).await?;
     #[expect(clippy::cast_precision_loss, reason = "counts far below 2^52")]
-    let figures = RowFigures::from([
+    let metrics = RowMetrics::from([
         ("minutes", took.as_secs_f64() / 60.0),
         ("acknowledged", oracle.done.get() as f64),
         ("rate_per_s", oracle.done.get() as f64 / took.as_secs_f64()),
@@ -86,7 +86,7 @@ pub(crate) async fn soak(
         ("rss_before_mib", rss_before),
         ("rss_after_mib", rss_mib(&cluster)?),
     ]);
-    found("soak".to_owned(), figures);
+    found("soak".to_owned(), metrics);
     Ok(())
 }
 

@@ -11,8 +11,8 @@ use rustix::process::Signal;
 use weft_harness::process::Process;
 
 use crate::cluster::BenchCluster;
-use crate::figures::RowFigures;
 use crate::load::{self, LoadSettings};
+use crate::metrics::RowMetrics;
 use crate::turns::in_turns;
 use crate::{dnsload, http, procfs, rows};
 
@@ -27,7 +27,7 @@ const READS: [(&str, &str); 2] = [
 ];
 
 /// Callback that receives the system, name and metrics of each finished benchmark.
-type SystemRowSink<'f> = &'f mut dyn FnMut(&'static str, String, RowFigures);
+type SystemRowSink<'f> = &'f mut dyn FnMut(&'static str, String, RowMetrics);
 
 /// An NSD process that is stopped with SIGTERM when dropped, because SIGKILL would leave its children running.
 struct NsdProcess(Process);
@@ -79,8 +79,8 @@ pub(crate) async fn compare(
                 .map(|load| dnsload::run(load, question.clone())),
         )
         .await;
-        for (system, figures) in [cluster.name(), "nsd"].into_iter().zip(both) {
-            found(system, format!("specialist.dns.{name}"), figures?);
+        for (system, metrics) in [cluster.name(), "nsd"].into_iter().zip(both) {
+            found(system, format!("specialist.dns.{name}"), metrics?);
         }
     }
     for (name, path) in READS {
@@ -93,8 +93,8 @@ pub(crate) async fn compare(
             load::run(load, move |_, out| http::request(out, "GET", &target, b""))
         };
         let both = in_turns(loads.iter().map(read)).await;
-        for (system, figures) in [cluster.name(), "nginx"].into_iter().zip(both) {
-            found(system, format!("specialist.http.{name}"), figures?);
+        for (system, metrics) in [cluster.name(), "nginx"].into_iter().zip(both) {
+            found(system, format!("specialist.http.{name}"), metrics?);
         }
     }
     Ok(())

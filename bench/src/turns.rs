@@ -86,7 +86,7 @@ pub(crate) struct MeasuredTime {
     /// CPU time of the measured processes.
     pub(crate) cpu: Duration,
     /// CPU time of this process.
-    pub(crate) own_cpu: Duration,
+    pub(crate) generator_cpu: Duration,
 }
 
 /// Runs the tasks of `load` for `warm_up`, and then for `time`, during which `measuring` is set. Within [`in_turns`], that
@@ -112,7 +112,7 @@ pub(crate) async fn measure(
         measuring.set(false);
         all.elapsed += clock.elapsed();
         all.cpu += threads.used_since()?;
-        all.own_cpu += own.used_since()?;
+        all.generator_cpu += own.used_since()?;
         before = RESUMING;
     }
     Ok(all)

@@ -83,8 +83,8 @@ pub(crate) async fn agents(
         }
         // This CPU time includes the bookmark messages that each agent receives every second.
         let cpu = (procfs::cpu_sum(&pids)? - cpu).as_secs_f64() * 1e6;
-        let mut figures = board.figures();
-        figures.extend([
+        let mut metrics = board.metrics();
+        metrics.extend([
             (
                 "cpu_us_per_op",
                 cpu / f64::from(CHANGES) / f64::from(AGENTS),
@@ -92,10 +92,10 @@ pub(crate) async fn agents(
             ("kib_per_agent", grown / f64::from(AGENTS)),
             ("idle_cpu_us_per_agent", 1e6 * idle / f64::from(AGENTS)),
         ]);
-        anyhow::Ok(figures)
+        anyhow::Ok(metrics)
     };
-    let figures = LocalSet::new().run_until(measured).await?;
-    found(format!("agent.streams.{AGENTS}"), figures);
+    let metrics = LocalSet::new().run_until(measured).await?;
+    found(format!("agent.streams.{AGENTS}"), metrics);
     Ok(())
 }
 

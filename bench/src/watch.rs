@@ -15,9 +15,9 @@ use tokio::net::TcpStream;
 use tokio::task::LocalSet;
 
 use crate::cluster::BenchCluster;
-use crate::figures::{RowFigures, percentile};
 use crate::http;
 use crate::load::{self, LoadSettings};
+use crate::metrics::{RowMetrics, percentile};
 use crate::procfs::{self, ThreadTimes};
 use crate::rows::{self, RowSink};
 use crate::stopwatch::BenchStopwatch;
@@ -60,14 +60,14 @@ struct WatcherBoard {
 pub(crate) async fn watchers(cluster: &BenchCluster, found: RowSink<'_>) -> Result<()> {
     for instances in [10, 100] {
         for count in [1_000, 5_000] {
-            let figures = one(cluster, count, instances).await?;
-            found(format!("watch.{count}.{instances}"), figures);
+            let metrics = one(cluster, count, instances).await?;
+            found(format!("watch.{count}.{instances}"), metrics);
         }
     }
     Ok(())
 }
 
-async fn one(cluster: &BenchCluster, count: usize, instances: usize) -> Result<RowFigures> {
+async fn one(cluster: &BenchCluster, count: usize, instances: usize) -> Result<RowMetrics> {
     let leader = rows::leader(cluster).await?;
     let term = cluster.term(leader).await?;
     rows::register(cluster, leader, instances).await?;
@@ -105,7 +105,7 @@ async fn one(cluster: &BenchCluster, count: usize, instances: usize) -> Result<R
     let (waiting, mut last, cpu) = spread.pop().context("the row ran")?;
     let mut micros = board.micros.take();
     #[expect(clippy::cast_precision_loss, reason = "counts far below 2^52")]
-    let figures = RowFigures::from([
+    let metrics = RowMetrics::from([
         ("p50_us", percentile(&mut micros, 0.5)),
         ("p99_us", percentile(&mut micros, 0.99)),
         ("all_answered_ms", percentile(&mut last, 0.5) / 1e3),
@@ -125,7 +125,7 @@ async fn one(cluster: &BenchCluster, count: usize, instances: usize) -> Result<R
         ),
     ]);
     drop(local);
-    Ok(figures)
+    Ok(metrics)
 }
 
 /// Measures 10,000 blocking queries over 2,000 services: their idle cost, and their effect on writes of one key.
@@ -144,7 +144,7 @@ pub(crate) async fn many(cluster: &BenchCluster, time: Duration, found: RowSink<
         .map(|n| format!("/v1/health/service/one{}", n % MANY_SERVICES))
         .collect();
     let local = LocalSet::new();
-    let figures = local
+    let metrics = local
         .run_until(async {
             start_watchers(target, paths, &board).await?;
             turns::wait_together(SETTLE).await;
@@ -153,7 +153,7 @@ pub(crate) async fn many(cluster: &BenchCluster, time: Duration, found: RowSink<
             let watched = write().await?;
             let spurious = board.answered.get() - answered;
             #[expect(clippy::cast_precision_loss, reason = "counts far below 2^52")]
-            let figures = RowFigures::from([
+            let metrics = RowMetrics::from([
                 (
                     "cpu_percent_per_server",
                     idle * 100.0 / cluster.pids().len() as f64,
@@ -165,11 +165,11 @@ pub(crate) async fn many(cluster: &BenchCluster, time: Duration, found: RowSink<
                 ("rss_mib", largest_rss(cluster)? as f64 / 1024.0),
                 ("failed", board.failed.get() as f64),
             ]);
-            anyhow::Ok(figures)
+            anyhow::Ok(metrics)
         })
         .await?;
     drop(local);
-    found(format!("watch.many.{MANY_WATCHES}"), figures);
+    found(format!("watch.many.{MANY_WATCHES}"), metrics);
     Ok(())
 }
 
@@ -217,7 +217,7 @@ pub(crate) async fn cost_of_change(
 }
 
 /// Writes a single key continuously.
-async fn hot_key(cluster: &BenchCluster, leader: usize, time: Duration) -> Result<RowFigures> {
+async fn hot_key(cluster: &BenchCluster, leader: usize, time: Duration) -> Result<RowMetrics> {
     let kind = cluster.kind;
     let load = LoadSettings {
         target: cluster.client(leader),

@@ -25,6 +25,6 @@ pub(crate) async fn rows(
 ) -> Result<()> {
     let leader = cluster.client(rows::leader(cluster).await?);
     acl::create_measured_token(leader, RULES).await?;
-    let mut found = |row: String, figures| found(format!("{row}.production"), figures);
+    let mut found = |row: String, metrics| found(format!("{row}.production"), metrics);
     agents::one(cluster, time, data, wanted, &mut found).await
 }

@@ -17,8 +17,8 @@ use super::api::{HTTP_TIMEOUT, wait_until_ok};
 use super::usage::{ResourceUsage, UsageMeter};
 use super::{FleetOptions, FleetRowSink};
 use crate::cluster::BenchSystem;
-use crate::figures::RowFigures;
 use crate::http::BenchConnection;
+use crate::metrics::RowMetrics;
 use crate::rows::is_wanted;
 use crate::stopwatch::BenchStopwatch;
 
@@ -133,7 +133,7 @@ pub(crate) async fn rows(
     Ok(())
 }
 
-fn ratios(large: &RowFigures, small: &RowFigures) -> RowFigures {
+fn ratios(large: &RowMetrics, small: &RowMetrics) -> RowMetrics {
     large
         .iter()
         .map(|(name, value)| (*name, value / small[name]))
@@ -234,10 +234,10 @@ impl ServiceCluster {
     }
 
     /// Returns the number of updates that each receiver has processed so far.
-    fn update_counters(&self) -> Result<RowFigures> {
+    fn update_counters(&self) -> Result<RowMetrics> {
         let dns = self.dns_agent.api;
         let mesh = self.mesh_agent.api;
-        Ok(RowFigures::from([
+        Ok(RowMetrics::from([
             ("DNS agent", dns.counter("weft_view_changes_total")?),
             ("mesh agent", mesh.counter("weft_view_changes_total")?),
             ("proxy", mesh.counter("weft_proxy_snapshots_applied_total")?),
@@ -248,7 +248,7 @@ impl ServiceCluster {
 /// A running measurement of each process of a cluster.
 struct ClusterMeter<'c> {
     cluster: &'c ServiceCluster,
-    updates: RowFigures,
+    updates: RowMetrics,
     server: UsageMeter,
     dns_agent: UsageMeter,
     mesh_agent: UsageMeter,
@@ -279,7 +279,7 @@ struct ClusterUsage {
     mesh_agent: ResourceUsage,
     proxy: ResourceUsage,
     /// Number of updates that each receiver processed.
-    updates: RowFigures,
+    updates: RowMetrics,
 }
 
 impl ClusterUsage {
@@ -289,7 +289,7 @@ impl ClusterUsage {
         idle: &Self,
         resource: MeasuredResource,
         count: u32,
-    ) -> Result<RowFigures> {
+    ) -> Result<RowMetrics> {
         let count = f64::from(count);
         for (receiver, updates) in &self.updates {
             ensure!(
@@ -302,8 +302,8 @@ impl ClusterUsage {
         let dns_agent = self.dns_agent.above(idle.dns_agent);
         let mesh_agent = self.mesh_agent.above(idle.mesh_agent);
         let proxy = self.proxy.above(idle.proxy);
-        let mut figures = match resource {
-            MeasuredResource::Cpu => RowFigures::from([
+        let mut metrics = match resource {
+            MeasuredResource::Cpu => RowMetrics::from([
                 (
                     "server_cpu_us",
                     self.server.above(idle.server).cpu_seconds * 1e6,
@@ -312,7 +312,7 @@ impl ClusterUsage {
                 ("mesh_agent_cpu_us", mesh_agent.cpu_seconds * 1e6),
                 ("proxy_cpu_us", proxy.cpu_seconds * 1e6),
             ]),
-            MeasuredResource::Disk => RowFigures::from([
+            MeasuredResource::Disk => RowMetrics::from([
                 ("dns_agent_disk_bytes", dns_agent.disk_bytes),
                 (
                     "mesh_agent_disk_bytes",
@@ -320,14 +320,14 @@ impl ClusterUsage {
                 ),
             ]),
         };
-        for (name, value) in &mut figures {
+        for (name, value) in &mut metrics {
             ensure!(
                 *value > 0.0,
                 "{name} is not above the idle cost: raise --window"
             );
             *value /= count;
         }
-        Ok(figures)
+        Ok(metrics)
     }
 }
 
@@ -371,7 +371,7 @@ fn node_name(instance: u32) -> String {
 mod tests {
     use super::*;
 
-    fn cost_of_100_changes(cpu_seconds: f64, updates: f64) -> Result<RowFigures> {
+    fn cost_of_100_changes(cpu_seconds: f64, updates: f64) -> Result<RowMetrics> {
         let usage = |cpu_seconds| {
             let each = ResourceUsage {
                 seconds: 10.0,

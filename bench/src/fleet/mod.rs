@@ -19,8 +19,8 @@ use self::agents::{FleetAgent, FleetServers};
 use self::api::wait_until_ok;
 use self::usage::UsageMeter;
 use crate::cluster::BenchSystem;
-use crate::figures::RowFigures;
 use crate::mesh::application::{ApplicationProtocol, BenchApplication};
+use crate::metrics::RowMetrics;
 use crate::procfs;
 use crate::rows::is_wanted;
 use crate::stopwatch::BenchStopwatch;
@@ -31,9 +31,9 @@ const EVERYWHERE: &str = "everywhere";
 const START_PAUSE: Duration = Duration::from_millis(50);
 
 /// Callback that receives the name of each benchmark row and its metrics or error.
-pub(crate) type FleetRowSink<'f> = &'f mut dyn FnMut(String, Result<RowFigures>);
+pub(crate) type FleetRowSink<'f> = &'f mut dyn FnMut(String, Result<RowMetrics>);
 
-type FleetRow = fn(&mut RunningFleet, &FleetOptions) -> Result<RowFigures>;
+type FleetRow = fn(&mut RunningFleet, &FleetOptions) -> Result<RowMetrics>;
 
 /// Benchmarks that run after `join`, in order. The benchmarks that kill processes come last.
 const ROWS: [(&str, FleetRow); 5] = [
@@ -112,7 +112,7 @@ struct RunningFleet {
 }
 
 impl RunningFleet {
-    fn join(&mut self, options: &FleetOptions) -> Result<RowFigures> {
+    fn join(&mut self, options: &FleetOptions) -> Result<RowMetrics> {
         let application = BenchApplication::start(b'1', ApplicationProtocol::Http)?.address;
         let upstream = options.mesh.then_some(EVERYWHERE);
         if options.mesh {
@@ -126,28 +126,28 @@ impl RunningFleet {
             sleep(START_PAUSE);
         }
         self.agents.iter().try_for_each(FleetAgent::wait_joined)?;
-        let mut figures = RowFigures::from([("all_joined_s", clock.elapsed().as_secs_f64())]);
+        let mut metrics = RowMetrics::from([("all_joined_s", clock.elapsed().as_secs_f64())]);
         self.wait_healthy()?;
-        figures.insert("all_healthy_s", clock.elapsed().as_secs_f64());
+        metrics.insert("all_healthy_s", clock.elapsed().as_secs_f64());
         self.wait_all_resolve(EVERYWHERE)?;
         if options.mesh {
             for agent in &self.agents {
                 wait_until_ok(|| agent.api.call_upstream())?;
             }
-            figures.insert("all_called_s", clock.elapsed().as_secs_f64());
+            metrics.insert("all_called_s", clock.elapsed().as_secs_f64());
         }
-        Ok(figures)
+        Ok(metrics)
     }
 
-    fn idle(&self, time: Duration) -> Result<RowFigures> {
-        let mut figures = self.cost_of(|| {
+    fn idle(&self, time: Duration) -> Result<RowMetrics> {
+        let mut metrics = self.cost_of(|| {
             sleep(time);
             Ok(())
         })?;
         let servers = procfs::memory_sum(&self.servers.cluster.pids())?;
         let agents = procfs::memory_sum(&self.agent_pids()?)?;
         let mean_mib = |kib: u64, count: usize| kib as f64 / 1024.0 / count as f64;
-        figures.extend([
+        metrics.extend([
             ("rss_mib", mean_mib(servers.rss_kib, SERVERS.into())),
             ("anon_mib", mean_mib(servers.anon_kib, SERVERS.into())),
             ("agent_rss_mib", mean_mib(agents.rss_kib, self.agents.len())),
@@ -156,11 +156,11 @@ impl RunningFleet {
                 mean_mib(agents.anon_kib, self.agents.len()),
             ),
         ]);
-        Ok(figures)
+        Ok(metrics)
     }
 
     /// Measures resource usage while one instance per second enters or leaves maintenance mode.
-    fn changes(&self, seconds: u32) -> Result<RowFigures> {
+    fn changes(&self, seconds: u32) -> Result<RowMetrics> {
         self.cost_of(|| {
             let clock = BenchStopwatch::start();
             let mut due = Duration::ZERO;
@@ -182,7 +182,7 @@ impl RunningFleet {
         })
     }
 
-    fn new_service(&self) -> Result<RowFigures> {
+    fn new_service(&self) -> Result<RowMetrics> {
         // Query the service before it exists, as real clients may, because agents can cache the negative answer.
         for agent in &self.agents {
             ensure!(!agent.api.resolves("new")?, "the service exists already");
@@ -196,7 +196,7 @@ impl RunningFleet {
         Ok([("all_answered_ms", clock.elapsed().as_secs_f64() * 1e3)].into())
     }
 
-    fn outage(&mut self, time: Duration) -> Result<RowFigures> {
+    fn outage(&mut self, time: Duration) -> Result<RowMetrics> {
         for server in 0..SERVERS {
             self.servers.cluster.kill(server.into());
         }
@@ -208,13 +208,13 @@ impl RunningFleet {
         for agent in &self.agents {
             wait_until_ok(|| agent.api.put("/v1/kv/bench", &json!(1)))?;
         }
-        let mut figures = RowFigures::from([("all_written_s", clock.elapsed().as_secs_f64())]);
+        let mut metrics = RowMetrics::from([("all_written_s", clock.elapsed().as_secs_f64())]);
         self.wait_healthy()?;
-        figures.insert("all_healthy_s", clock.elapsed().as_secs_f64());
-        Ok(figures)
+        metrics.insert("all_healthy_s", clock.elapsed().as_secs_f64());
+        Ok(metrics)
     }
 
-    fn dead_third(&mut self) -> Result<RowFigures> {
+    fn dead_third(&mut self) -> Result<RowMetrics> {
         let clock = BenchStopwatch::start();
         self.agents.truncate(self.agents.len() * 2 / 3);
         self.wait_healthy()?;
@@ -222,14 +222,14 @@ impl RunningFleet {
     }
 
     /// Returns the average resource usage per server and per agent while `action` runs.
-    fn cost_of(&self, action: impl FnOnce() -> Result<()>) -> Result<RowFigures> {
+    fn cost_of(&self, action: impl FnOnce() -> Result<()>) -> Result<RowMetrics> {
         let servers = UsageMeter::start(self.servers.cluster.pids())?;
         let agents = UsageMeter::start(self.agent_pids()?)?;
         action()?;
         let servers = servers.stop()?;
         let agents = agents.stop()?;
         let count = self.agents.len() as f64;
-        Ok(RowFigures::from([
+        Ok(RowMetrics::from([
             (
                 "server_core_percent",
                 servers.percent_of_core() / f64::from(SERVERS),

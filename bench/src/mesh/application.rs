@@ -19,7 +19,7 @@ use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::pki_types::ServerName;
 
 use super::http2;
-use crate::figures::{RowFigures, percentile};
+use crate::metrics::{RowMetrics, percentile};
 use crate::pacer::Pacer;
 use crate::stopwatch::BenchStopwatch;
 use crate::turns;
@@ -224,7 +224,7 @@ pub(super) async fn run(
     target: CallTarget,
     time: Duration,
     pids: &[u32],
-) -> Result<RowFigures> {
+) -> Result<RowMetrics> {
     let tally = Rc::new(MeshTally::default());
     let local = LocalSet::new();
     let (MeshLoad::Long { connections: count }
@@ -261,13 +261,13 @@ pub(super) async fn run(
     let done = done as f64;
     let gib = done / f64::from(1 << 30);
     if matches!(load, MeshLoad::Bulk { .. }) {
-        return Ok(RowFigures::from([
+        return Ok(RowMetrics::from([
             ("mib_per_s", gib * 1024.0 / took.as_secs_f64()),
             ("cpu_s_per_gib", used.as_secs_f64() / gib),
         ]));
     }
     let mut micros = tally.micros.take();
-    Ok(RowFigures::from([
+    Ok(RowMetrics::from([
         ("rate_per_s", done / took.as_secs_f64()),
         ("p50_us", percentile(&mut micros, 0.5)),
         ("p99_us", percentile(&mut micros, 0.99)),
@@ -288,7 +288,7 @@ async fn call(load: MeshLoad, number: usize, target: &CallTarget, tally: &MeshTa
     let mut caller = BenchCaller::call(target).await?;
     match load {
         MeshLoad::Bulk { .. } => {
-            let stream = caller.ask(u64::MAX).await?;
+            let stream = caller.request_bytes(u64::MAX).await?;
             let mut piece = vec![0; PIECE_BYTES];
             while !tally.over.get() {
                 let read = stream.read(&mut piece);
@@ -397,7 +397,7 @@ impl BenchCaller {
     }
 
     /// Requests this many bytes. The caller reads them from the returned stream.
-    async fn ask(&mut self, bytes: u64) -> Result<&mut TcpStream> {
+    async fn request_bytes(&mut self, bytes: u64) -> Result<&mut TcpStream> {
         let CallerConnection::Bytes(stream) = &mut self.line else {
             bail!("only the plain protocol can request a number of bytes");
         };
@@ -417,7 +417,7 @@ impl BenchCaller {
                 }
                 CallerConnection::Two(caller) => caller.exchange().await,
                 CallerConnection::Bytes(_) => {
-                    let stream = self.ask(MESSAGE_BYTES as u64).await?;
+                    let stream = self.request_bytes(MESSAGE_BYTES as u64).await?;
                     let mut answer = [0; MESSAGE_BYTES];
                     stream.read_exact(&mut answer).await.context("an answer")?;
                     Ok(answer[0])

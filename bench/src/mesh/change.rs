@@ -22,7 +22,7 @@ use super::proxies::{
     envoy_command, envoy_tcp_proxy, envoy_tls, pair_of,
 };
 use super::{MeshBenchmark, MeshRowSink};
-use crate::figures::{RowFigures, median};
+use crate::metrics::{RowMetrics, median};
 use crate::stopwatch::BenchStopwatch;
 
 pub(super) const ROW: &str = "change.1000";
@@ -55,8 +55,8 @@ pub(super) async fn rows(
     let turns = kinds.len();
     kinds.rotate_left((round - 1) % turns);
     for kind in kinds {
-        let figures = row(kind, testbed).await;
-        found(kind.name(), format!("mesh.{ROW}"), figures);
+        let metrics = row(kind, testbed).await;
+        found(kind.name(), format!("mesh.{ROW}"), metrics);
     }
 }
 
@@ -79,7 +79,7 @@ pub(super) fn endpoints(testbed: &ProxyTestbed) -> Result<(Vec<KilledOnDrop>, Ve
     Ok((called, endpoints))
 }
 
-async fn row(kind: BenchProxyKind, testbed: &ProxyTestbed) -> Result<RowFigures> {
+async fn row(kind: BenchProxyKind, testbed: &ProxyTestbed) -> Result<RowMetrics> {
     let (_called, endpoints) = endpoints(testbed)?;
     let mut proxy = ChangingProxy::start(kind, testbed, &endpoints)?;
     let board = Rc::new(UpstreamChangeBoard::default());
@@ -103,7 +103,7 @@ async fn row(kind: BenchProxyKind, testbed: &ProxyTestbed) -> Result<RowFigures>
             anyhow::Ok(took)
         })
         .await?;
-    Ok(RowFigures::from([("effective_ms", median(&took))]))
+    Ok(RowMetrics::from([("effective_ms", median(&took))]))
 }
 
 pub(super) fn entry(number: u16) -> SocketAddr {

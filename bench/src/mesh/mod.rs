@@ -22,7 +22,7 @@ use anyhow::{Context, Result, bail};
 
 use self::application::{ApplicationProtocol, BenchApplication, CallTarget, MeshLoad};
 use self::proxies::{BenchProxyKind, ProxyPair, ProxyTestbed};
-use crate::figures::RowFigures;
+use crate::metrics::RowMetrics;
 use crate::procfs;
 use crate::turns::in_turns;
 
@@ -48,7 +48,7 @@ pub(crate) struct MeshBenchmark {
 }
 
 /// Callback that receives the system, the benchmark name, and the metrics or error.
-pub(crate) type MeshRowSink<'f> = &'f mut dyn FnMut(&'static str, String, Result<RowFigures>);
+pub(crate) type MeshRowSink<'f> = &'f mut dyn FnMut(&'static str, String, Result<RowMetrics>);
 
 /// The mesh benchmarks in order. Memory is measured first, because load increases a proxy's memory usage.
 const ROWS: [(&str, ApplicationProtocol, MeshRow); 14] = [
@@ -163,8 +163,8 @@ async fn turns(
                 results.push(one.await);
             }
         }
-        for (pair, figures) in pairs.iter().zip(results) {
-            found(pair.kind.name(), format!("mesh.{name}"), figures);
+        for (pair, metrics) in pairs.iter().zip(results) {
+            found(pair.kind.name(), format!("mesh.{name}"), metrics);
         }
     }
     Ok(())
@@ -186,7 +186,7 @@ async fn measure(
     pair: &ProxyPair,
     protocol: ApplicationProtocol,
     time: Duration,
-) -> Result<RowFigures> {
+) -> Result<RowMetrics> {
     match row {
         MeshRow::Rss => memory(&pair.pids()),
         MeshRow::Quiet => {
@@ -197,23 +197,23 @@ async fn measure(
             drop(held);
             #[expect(clippy::cast_precision_loss, reason = "thousands")]
             let each = (after - before) / QUIET as f64;
-            Ok(RowFigures::from([("kib_per_connection", each)]))
+            Ok(RowMetrics::from([("kib_per_connection", each)]))
         }
         MeshRow::Load(load) => {
             let target = CallTarget::new(pair.entry, protocol);
-            let figures = application::run(load, target, time, &pair.pids()).await;
-            figures.with_context(|| format!("through {}", pair.kind.name()))
+            let metrics = application::run(load, target, time, &pair.pids()).await;
+            metrics.with_context(|| format!("through {}", pair.kind.name()))
         }
     }
 }
 
 /// Returns the total resident and anonymous memory of the processes.
-fn memory(pids: &[u32]) -> Result<RowFigures> {
+fn memory(pids: &[u32]) -> Result<RowMetrics> {
     let mut anon_kib = 0;
     for pid in pids {
         anon_kib += u32::try_from(procfs::memory(*pid)?.anon_kib)?;
     }
-    Ok(RowFigures::from([
+    Ok(RowMetrics::from([
         ("rss_mib", kib(pids)? / 1024.0),
         ("anon_mib", f64::from(anon_kib) / 1024.0),
     ]))

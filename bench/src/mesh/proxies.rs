@@ -12,8 +12,8 @@ use tempfile::TempDir;
 
 use super::MeshBenchmark;
 use super::application::{ApplicationProtocol, BenchApplication, BenchCaller};
-use crate::figures::EARLIER;
 use crate::http;
+use crate::metrics::EARLIER;
 use crate::stopwatch::BenchStopwatch;
 
 const READY_LIMIT: Duration = Duration::from_secs(30);

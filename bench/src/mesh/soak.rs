@@ -13,7 +13,7 @@ use super::application::{
 use super::change::{ChangingProxy, endpoints, entry};
 use super::proxies::{BenchProxyKind, ProxyTestbed};
 use super::{MeshBenchmark, MeshRowSink};
-use crate::figures::RowFigures;
+use crate::metrics::RowMetrics;
 use crate::stopwatch::BenchStopwatch;
 
 pub(super) const ROW: &str = "soak";
@@ -28,7 +28,7 @@ pub(super) async fn row(plan: &MeshBenchmark, data: &Path, found: MeshRowSink<'_
     Ok(())
 }
 
-async fn measure(plan: &MeshBenchmark, testbed: &ProxyTestbed) -> Result<RowFigures> {
+async fn measure(plan: &MeshBenchmark, testbed: &ProxyTestbed) -> Result<RowMetrics> {
     let (called, endpoints) = endpoints(testbed)?;
     let mut proxy = ChangingProxy::start(BenchProxyKind::Weft, testbed, &endpoints)?;
     let waited = BenchStopwatch::start();
@@ -49,18 +49,18 @@ async fn measure(plan: &MeshBenchmark, testbed: &ProxyTestbed) -> Result<RowFigu
     let loading = application::run(load, target, plan.time, &pids);
     tokio::pin!(loading);
     let mut changes = 0;
-    let mut figures = loop {
+    let mut metrics = loop {
         tokio::select! {
-            figures = &mut loading => break figures?,
+            metrics = &mut loading => break metrics?,
             () = tokio::time::sleep(CHANGE_EVERY) => {
                 changes += 1;
                 proxy.route_to(testbed, changes % 2, &endpoints)?;
             }
         }
     };
-    let rate = figures.get("rate_per_s").copied().unwrap_or_default();
-    figures.insert("requests", rate * plan.time.as_secs_f64());
+    let rate = metrics.get("rate_per_s").copied().unwrap_or_default();
+    metrics.insert("requests", rate * plan.time.as_secs_f64());
     #[expect(clippy::cast_precision_loss, reason = "one every two seconds")]
-    figures.insert("changes", changes as f64);
-    Ok(figures)
+    metrics.insert("changes", changes as f64);
+    Ok(metrics)
 }

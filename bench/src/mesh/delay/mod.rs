@@ -23,7 +23,7 @@ use self::link::{FAR, FAR_NAMESPACE, FarLink, LinkSettings};
 use self::transfer::{ReceivedBytes, TransferClient, TransferProtocol};
 use super::{MeshBenchmark, MeshRowSink};
 use crate::cluster::BenchSystem;
-use crate::figures::{RowFigures, percentile};
+use crate::metrics::{RowMetrics, percentile};
 use crate::stopwatch::BenchStopwatch;
 
 const BULK: &[FarLoad] = &[FarLoad::Download, FarLoad::Upload];
@@ -118,10 +118,10 @@ async fn run_on_link(
         let run = |address| measure(load, SocketAddr::from(address), protocol, time, &received);
         let direct = run((FAR, protocol.port())).await.context("directly")?;
         for row in alike {
-            let figures = run(row.route.entry)
+            let metrics = run(row.route.entry)
                 .await
                 .map(|mesh| compare(&mesh, &direct));
-            found(weft.name, format!("delay.{}", row.name), figures);
+            found(weft.name, format!("delay.{}", row.name), metrics);
         }
     }
     Ok(())
@@ -193,8 +193,8 @@ async fn median_request_us(
     Ok(percentile(&mut micros, 0.5))
 }
 
-fn compare(mesh: &FarMeasurement, direct: &FarMeasurement) -> RowFigures {
-    let mut figures = RowFigures::from([
+fn compare(mesh: &FarMeasurement, direct: &FarMeasurement) -> RowMetrics {
+    let mut metrics = RowMetrics::from([
         ("mib_per_s", mesh.mib_per_s),
         ("direct_mib_per_s", direct.mib_per_s),
         (
@@ -203,11 +203,11 @@ fn compare(mesh: &FarMeasurement, direct: &FarMeasurement) -> RowFigures {
         ),
     ]);
     if let Some((mesh, direct)) = mesh.p50_us.zip(direct.p50_us) {
-        figures.extend([
+        metrics.extend([
             ("p50_us", mesh),
             ("direct_p50_us", direct),
             ("p50_times_direct", mesh / direct),
         ]);
     }
-    figures
+    metrics
 }

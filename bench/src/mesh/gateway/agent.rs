@@ -16,8 +16,8 @@ use super::super::application::{self, ApplicationProtocol, BenchCaller, CallTarg
 use super::super::proxies::ProxyTestbed;
 use super::{PACED, external_client_target, memory};
 use crate::cluster::{BenchCluster, BenchSystem};
-use crate::figures::{RowFigures, percentile};
 use crate::http::{self, BenchConnection};
+use crate::metrics::{RowMetrics, percentile};
 use crate::stopwatch::BenchStopwatch;
 
 /// Name of the benchmark that measures the memory of the gateway process.
@@ -50,7 +50,7 @@ pub(super) async fn measure(
     hosts: &[IpAddr],
     data: &Path,
     time: Duration,
-) -> Result<RowFigures> {
+) -> Result<RowMetrics> {
     let cluster = BenchCluster::ready(weft, &hosts[..1], data).await?;
     let mut agent = AgentWithGateway {
         api: BenchConnection::open(cluster.client(0)).await?,
@@ -85,27 +85,27 @@ pub(super) async fn measure(
     let mut added = routes;
     let mut micros = Vec::new();
     let mut seconds = tokio::time::interval(CHANGE_EVERY);
-    let mut figures = loop {
+    let mut metrics = loop {
         let change = async {
             seconds.tick().await;
             agent.add_route(added).await?;
             wait_for(&target, added, CHANGE_LIMIT).await
         };
         tokio::select! {
-            figures = &mut loading => break figures?,
+            metrics = &mut loading => break metrics?,
             took = change => {
                 micros.push(u32::try_from(took?.as_micros())?);
                 added += 1;
             }
         }
     };
-    let rate = figures.get("rate_per_s").copied().unwrap_or_default();
-    figures.insert("requests", rate * time.as_secs_f64());
+    let rate = metrics.get("rate_per_s").copied().unwrap_or_default();
+    metrics.insert("requests", rate * time.as_secs_f64());
     #[expect(clippy::cast_precision_loss, reason = "one a second")]
-    figures.insert("changes", micros.len() as f64);
-    figures.insert("effective_ms", percentile(&mut micros, 0.5) / 1e3);
-    figures.extend(memory(&[pid])?);
-    Ok(figures)
+    metrics.insert("changes", micros.len() as f64);
+    metrics.insert("effective_ms", percentile(&mut micros, 0.5) / 1e3);
+    metrics.extend(memory(&[pid])?);
+    Ok(metrics)
 }
 
 impl AgentWithGateway {

@@ -27,7 +27,7 @@ use super::application::{self, ApplicationProtocol, BenchApplication, CallTarget
 use super::proxies::ProxyTestbed;
 use super::{CONNECT, LONG, MeshBenchmark, MeshRow, MeshRowSink, memory, paced};
 use crate::cluster::BenchSystem;
-use crate::figures::RowFigures;
+use crate::metrics::RowMetrics;
 
 /// The gateway benchmarks in order, with memory first. Each entry has the client's protocol; the backend always uses
 /// HTTP/1.1.
@@ -57,23 +57,23 @@ pub(crate) async fn round(
         turns(plan, round, &testbed, &rows, found).await?;
     }
     if plan.wants(token::ROW) {
-        let figures = token::measure(&testbed, plan.time).await;
-        found("weft", format!("gateway.{}", token::ROW), figures);
+        let metrics = token::measure(&testbed, plan.time).await;
+        found("weft", format!("gateway.{}", token::ROW), metrics);
     }
     for row in [agent::SERVICES, agent::ROUTES] {
         if !plan.wants(row) {
             continue;
         }
-        let figures = match weft {
+        let metrics = match weft {
             Some((weft, hosts)) => {
                 agent::measure(row, &testbed, weft, hosts, data, plan.time).await
             }
             None => Err(anyhow::anyhow!("needs --weft PATH")),
         };
-        found("weft", format!("gateway.{row}"), figures);
+        found("weft", format!("gateway.{row}"), metrics);
         if row == agent::SERVICES && plan.beside.iter().any(|name| name == "envoy") {
-            let figures = envoy_with_routes(&testbed, plan.time).await;
-            found("envoy", format!("gateway.{row}"), figures);
+            let metrics = envoy_with_routes(&testbed, plan.time).await;
+            found("envoy", format!("gateway.{row}"), metrics);
         }
     }
     Ok(())
@@ -103,8 +103,8 @@ async fn turns(
     gateways.rotate_left((round - 1) % turns);
     for (name, protocol, row) in rows {
         for gateway in &gateways {
-            let figures = measure(*row, gateway, testbed, *protocol, plan.time).await;
-            found(gateway.kind.name(), format!("gateway.{name}"), figures);
+            let metrics = measure(*row, gateway, testbed, *protocol, plan.time).await;
+            found(gateway.kind.name(), format!("gateway.{name}"), metrics);
         }
     }
     Ok(())
@@ -116,20 +116,20 @@ async fn measure(
     testbed: &ProxyTestbed,
     protocol: ApplicationProtocol,
     time: Duration,
-) -> Result<RowFigures> {
+) -> Result<RowMetrics> {
     let pids = [gateway.process.0.id()];
     match row {
         MeshRow::Rss | MeshRow::Quiet => memory(&pids),
         MeshRow::Load(load) => {
             let target = external_client_target(testbed, gateway.entry, protocol)?;
-            let figures = application::run(load, target, time, &pids).await;
-            figures.with_context(|| format!("through {}", gateway.kind.name()))
+            let metrics = application::run(load, target, time, &pids).await;
+            metrics.with_context(|| format!("through {}", gateway.kind.name()))
         }
     }
 }
 
 /// Measures the memory of an Envoy with the same number of routes and the same load as weft's gateway.
-async fn envoy_with_routes(testbed: &ProxyTestbed, time: Duration) -> Result<RowFigures> {
+async fn envoy_with_routes(testbed: &ProxyTestbed, time: Duration) -> Result<RowMetrics> {
     let receiver = proxies::Receiver::start(testbed)?;
     let gateway = BenchGateway::ready(GatewayKind::Envoy, testbed, &receiver, agent::FEW_ROUTES);
     let gateway = gateway.await?;

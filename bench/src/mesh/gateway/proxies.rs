@@ -35,7 +35,7 @@ impl GatewayKind {
 }
 
 /// Returns a loopback address in the subnet of the gateway benchmarks. Fails if the address is in use.
-pub(super) fn own_address(host: u8, port: u16) -> Result<SocketAddr> {
+pub(super) fn unused_address(host: u8, port: u16) -> Result<SocketAddr> {
     let address = SocketAddr::from((Ipv4Addr::new(127, 0, 78, host), port));
     TcpListener::bind(address).with_context(|| format!("{address} is in use"))?;
     Ok(address)
@@ -50,7 +50,7 @@ pub(super) struct Receiver {
 
 impl Receiver {
     pub(super) fn start(testbed: &ProxyTestbed) -> Result<Self> {
-        let address = own_address(1, 20_002)?;
+        let address = unused_address(1, 20_002)?;
         let mut command = pair_of(testbed, "called", address, testbed.application);
         let process = testbed.spawn("receiver", &mut command, Stdio::null())?;
         Ok(Self {
@@ -78,7 +78,7 @@ impl BenchGateway {
         receiver: &Receiver,
         routes: usize,
     ) -> Result<Self> {
-        let entry = own_address(2 + kind as u8, 20_001)?;
+        let entry = unused_address(2 + kind as u8, 20_001)?;
         let mut command = match kind {
             GatewayKind::Weft => pair_of(testbed, "gateway", entry, receiver.address),
             GatewayKind::Envoy => {

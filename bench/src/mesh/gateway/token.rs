@@ -11,8 +11,8 @@ use anyhow::Result;
 
 use super::super::application::{self, ApplicationProtocol, BenchCaller, CallTarget, MeshLoad};
 use super::super::proxies::{KilledOnDrop, ProxyTestbed, pair_of};
-use super::proxies::own_address;
-use crate::figures::RowFigures;
+use super::proxies::unused_address;
+use crate::metrics::RowMetrics;
 use crate::stopwatch::BenchStopwatch;
 
 pub(super) const ROW: &str = "token";
@@ -31,8 +31,8 @@ struct TokenPair {
 impl TokenPair {
     async fn ready(testbed: &ProxyTestbed, needs_token: bool) -> Result<Self> {
         let host = 4 + u8::from(needs_token);
-        let entry = own_address(host, 20_001)?;
-        let between = own_address(host, 20_002)?;
+        let entry = unused_address(host, 20_001)?;
+        let between = unused_address(host, 20_002)?;
         let mut called = pair_of(testbed, "called", between, testbed.application);
         called.env("PAIR_TOKENS", u8::from(needs_token).to_string());
         let called = testbed.spawn(&format!("token-called-{host}"), &mut called, Stdio::null())?;
@@ -62,12 +62,12 @@ impl TokenPair {
     async fn cpu(&self, time: Duration) -> Result<f64> {
         let load = MeshLoad::Long { connections: 16 };
         let pids = [self.called.0.id()];
-        let figures = application::run(load, self.target.clone(), time, &pids).await?;
-        Ok(figures.get("cpu_us_per_op").copied().unwrap_or_default())
+        let metrics = application::run(load, self.target.clone(), time, &pids).await?;
+        Ok(metrics.get("cpu_us_per_op").copied().unwrap_or_default())
     }
 }
 
-pub(super) async fn measure(testbed: &ProxyTestbed, time: Duration) -> Result<RowFigures> {
+pub(super) async fn measure(testbed: &ProxyTestbed, time: Duration) -> Result<RowMetrics> {
     let without = TokenPair::ready(testbed, false).await?;
     let with = TokenPair::ready(testbed, true).await?;
     let mut without_token_us = 0.0;
@@ -76,7 +76,7 @@ pub(super) async fn measure(testbed: &ProxyTestbed, time: Duration) -> Result<Ro
         without_token_us += without.cpu(time / TURNS).await? / f64::from(TURNS);
         with_token_us += with.cpu(time / TURNS).await? / f64::from(TURNS);
     }
-    Ok(RowFigures::from([
+    Ok(RowMetrics::from([
         ("cpu_us_per_op", with_token_us),
         ("token_check_us", with_token_us - without_token_us),
     ]))

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 pub(crate) const EARLIER: &str = "weft, earlier";
 
 /// Metrics of one benchmark row for one system and round, keyed by name. Each name includes its unit.
-pub(crate) type RowFigures = BTreeMap<&'static str, f64>;
+pub(crate) type RowMetrics = BTreeMap<&'static str, f64>;
 
 /// The metrics of one benchmark row for one system and round.
 #[derive(Debug, Clone)]
@@ -15,7 +15,7 @@ pub(crate) struct RowSample {
     pub(crate) system: &'static str,
     /// Round number, starting at 1.
     pub(crate) round: usize,
-    pub(crate) figures: RowFigures,
+    pub(crate) metrics: RowMetrics,
 }
 
 /// Returns the quantile `part` (0 to 1) of `values`, or 0 if the slice is empty. Sorts the slice.
@@ -49,13 +49,13 @@ pub(crate) fn over_rounds(
     samples: &[RowSample],
     row: &str,
     system: &str,
-    figure: &str,
+    metric: &str,
 ) -> Vec<f64> {
     let these = samples
         .iter()
         .filter(|s| s.row == row && s.system == system);
     these
-        .filter_map(|s| s.figures.get(figure).copied())
+        .filter_map(|s| s.metrics.get(metric).copied())
         .collect()
 }
 
@@ -66,13 +66,13 @@ pub(crate) fn ratios_by_round(
     row: &str,
     system: &str,
     other: &str,
-    figure: &str,
+    metric: &str,
 ) -> Vec<f64> {
     let these = || samples.iter().filter(|s| s.row == row);
     let ratio = |ours: &RowSample| {
         let theirs = these().find(|s| s.system == other && s.round == ours.round)?;
-        let theirs = theirs.figures.get(figure).filter(|value| **value > 0.0)?;
-        Some(ours.figures.get(figure)? / theirs)
+        let theirs = theirs.metrics.get(metric).filter(|value| **value > 0.0)?;
+        Some(ours.metrics.get(metric)? / theirs)
     };
     let ours = these().filter(|s| s.system == system);
     ours.filter_map(ratio).collect()
