@@ -14,8 +14,8 @@ use clap::{Parser, ValueEnum};
 
 use crate::compare::compare;
 use crate::differences::{self, Difference, explain};
-use crate::play::{Place, play};
 use crate::report::{Counts, Mismatch, Report};
+use crate::runner::{ScenarioTarget, run_scenario};
 use crate::script::{self, Family, TestScenario};
 use crate::side::{Recipe, Side};
 use crate::stopwatch::Stopwatch;
@@ -245,9 +245,9 @@ fn run_family(
     let mut of_weft = Vec::new();
     for scenario in &family.scenarios {
         let outcomes = std::thread::scope(|scope| {
-            let handles = sides
-                .each_mut()
-                .map(|side| scope.spawn(move || play(Place::of(side), Some(side), scenario)));
+            let handles = sides.each_mut().map(|side| {
+                scope.spawn(move || run_scenario(ScenarioTarget::of(side), Some(side), scenario))
+            });
             handles.map(|handle| handle.join().expect("playing a story does not panic"))
         });
         let mut results = results.lock().expect("no worker panics");
@@ -298,7 +298,10 @@ fn confirm_mismatches(
     let mut side = Side::start(consul, family)?;
     let mut again = Report::default();
     for (scenario, of_weft) in family.scenarios.iter().zip(of_weft) {
-        let outcomes = [play(Place::of(&side), Some(&mut side), scenario), of_weft];
+        let outcomes = [
+            run_scenario(ScenarioTarget::of(&side), Some(&mut side), scenario),
+            of_weft,
+        ];
         let known = &mut results.lock().expect("no worker panics").0;
         compare_outcomes(
             family,

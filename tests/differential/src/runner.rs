@@ -37,7 +37,7 @@ struct Waiting {
 
 /// The target of a scenario's requests: a real server, or a stub in the harness's own tests.
 #[derive(Debug, Clone)]
-pub(crate) struct Place {
+pub(crate) struct ScenarioTarget {
     pub(crate) http: SocketAddr,
     pub(crate) dns: SocketAddr,
     pub(crate) binary: PathBuf,
@@ -47,7 +47,7 @@ pub(crate) struct Place {
     pub(crate) token: String,
 }
 
-impl Place {
+impl ScenarioTarget {
     pub(crate) fn of(side: &Side) -> Self {
         Self {
             http: side.http(),
@@ -61,7 +61,7 @@ impl Place {
 }
 
 struct ScenarioRunner<'s> {
-    place: Place,
+    target: ScenarioTarget,
     side: Option<&'s mut Side>,
     variables: BTreeMap<String, String>,
     waiting: VecDeque<Waiting>,
@@ -69,8 +69,12 @@ struct ScenarioRunner<'s> {
 
 /// Runs a scenario and returns the outcome of every step, in order. A step that cannot be executed yields a `failed`
 /// outcome, which is also compared.
-pub(crate) fn play(place: Place, side: Option<&mut Side>, scenario: &TestScenario) -> Vec<Value> {
-    let address = place.http.ip();
+pub(crate) fn run_scenario(
+    target: ScenarioTarget,
+    side: Option<&mut Side>,
+    scenario: &TestScenario,
+) -> Vec<Value> {
+    let address = target.http.ip();
     let variables = [
         ("addr", address.to_string()),
         ("hexaddr", hex_of(address)),
@@ -84,20 +88,20 @@ pub(crate) fn play(place: Place, side: Option<&mut Side>, scenario: &TestScenari
                 .join("."),
         ),
         ("node", NODE.to_owned()),
-        ("dir", place.folder.display().to_string()),
+        ("dir", target.folder.display().to_string()),
         ("long", "x".repeat(LONG)),
     ];
     let variables = variables
         .map(|(name, value)| (name.to_owned(), value))
         .into();
     let mut runner = ScenarioRunner {
-        place,
+        target,
         side,
         variables,
         waiting: VecDeque::new(),
     };
     runner
-        .place
+        .target
         .names
         .add(&runner.variables["dir"].clone(), "dir");
     scenario
@@ -119,7 +123,7 @@ impl ScenarioRunner<'_> {
             let Some(until) = &step.with.until else {
                 return Ok(outcome);
             };
-            if holds(until, &outcome, &raw) {
+            if is_satisfied(until, &outcome, &raw) {
                 return Ok(outcome);
             }
             if waited.elapsed() > UNTIL_LIMIT {
@@ -153,17 +157,17 @@ impl ScenarioRunner<'_> {
                     edns: *edns,
                 };
                 let outcome = dns::ask(
-                    self.place.dns,
+                    self.target.dns,
                     &question,
-                    &self.place.names,
+                    &self.target.names,
                     step.with.count,
                 )?;
                 Ok((outcome.clone(), outcome.to_string()))
             }
-            Verb::Packet(bytes) => Ok((dns::packet(self.place.dns, bytes)?, String::new())),
+            Verb::Packet(bytes) => Ok((dns::packet(self.target.dns, bytes)?, String::new())),
             Verb::Cli(args) => self.cli(args, &step.with),
             Verb::File { name, content } => {
-                std::fs::write(self.place.folder.join(name), self.fill(content))?;
+                std::fs::write(self.target.folder.join(name), self.fill(content))?;
                 Ok((json!("written"), String::new()))
             }
             Verb::Pause(time) => {
@@ -185,7 +189,7 @@ impl ScenarioRunner<'_> {
                 Ok((json!("reloaded"), String::new()))
             }
             Verb::Token(secret) => {
-                self.place.token = self.fill(secret);
+                self.target.token = self.fill(secret);
                 Ok((json!("set"), String::new()))
             }
         }
@@ -194,14 +198,14 @@ impl ScenarioRunner<'_> {
     /// Waits for a client agent's views to catch up. Views lag a few milliseconds behind acknowledged writes, and
     /// scenarios are not intended to test that lag.
     fn wait_for_fresh_views(&self) {
-        if !self.place.names.through_client {
+        if !self.target.names.through_client {
             return;
         }
         let headers = vec![("Cache-Control".to_owned(), "must-revalidate".to_owned())];
-        let headers = http::with_token(headers, &self.place.token);
+        let headers = http::with_token(headers, &self.target.token);
         // Ignore errors. If the agent cannot revalidate, the next step's response will show it.
         let _ = http::send(
-            self.place.http,
+            self.target.http,
             "GET",
             "/v1/catalog/services?cached",
             &headers,
@@ -220,7 +224,7 @@ impl ScenarioRunner<'_> {
         let body =
             body.or_else(|| matches!(request.method.as_str(), "PUT" | "POST").then(Vec::new));
         http::send(
-            self.place.http,
+            self.target.http,
             &request.method,
             &target,
             &self.headers(with),
@@ -232,7 +236,7 @@ impl ScenarioRunner<'_> {
     fn headers(&self, with: &Qualifiers) -> Vec<(String, String)> {
         let own = with.headers.iter();
         let own = own.map(|(name, value)| (name.clone(), self.fill(value)));
-        http::with_token(own.collect(), &self.place.token)
+        http::with_token(own.collect(), &self.target.token)
     }
 
     fn take(&mut self, answer: &Reply, with: &Qualifiers) -> Result<(Value, String)> {
@@ -240,14 +244,14 @@ impl ScenarioRunner<'_> {
             let value = self
                 .value_at(answer, source)
                 .with_context(|| format!("nothing to save as {name}: status {}", answer.status))?;
-            self.place.names.add(&value, name);
+            self.target.names.add(&value, name);
             self.variables.insert(name.clone(), value);
         }
         let plain = outcome::plain_body(answer);
         if let Some(file) = &with.keep {
-            std::fs::write(self.place.folder.join(file), &plain)?;
+            std::fs::write(self.target.folder.join(file), &plain)?;
         }
-        let mut document = outcome::of_answer(answer, &self.place.names, with);
+        let mut document = outcome::of_answer(answer, &self.target.names, with);
         if let Some(saved) = &with.relate {
             document["relation"] = json!(self.relation(answer, saved)?);
         }
@@ -291,7 +295,7 @@ impl ScenarioRunner<'_> {
                     .and_then(|s| s.parse().ok())
                     .map(Duration::from_secs),
             });
-        let address = self.place.http;
+        let address = self.target.http;
         let method = request.method.clone();
         let headers = self.headers(with);
         let body = self.body(&request.body)?;
@@ -333,20 +337,20 @@ impl ScenarioRunner<'_> {
 
     fn cli(&self, args: &[String], with: &Qualifiers) -> Result<(Value, String)> {
         let args: Vec<String> = args.iter().map(|word| self.fill(word)).collect();
-        let token = Some(&self.place.token).filter(|token| !token.is_empty());
-        let output = Command::new(&self.place.binary)
+        let token = Some(&self.target.token).filter(|token| !token.is_empty());
+        let output = Command::new(&self.target.binary)
             .args(&args)
             .env_clear()
-            .env("CONSUL_HTTP_ADDR", self.place.http.to_string())
+            .env("CONSUL_HTTP_ADDR", self.target.http.to_string())
             .envs(token.map(|token| ("CONSUL_HTTP_TOKEN", token)))
-            .current_dir(&self.place.folder)
+            .current_dir(&self.target.folder)
             .stdin(Stdio::null())
             .output()
-            .with_context(|| format!("run {}", self.place.binary.display()))?;
+            .with_context(|| format!("run {}", self.target.binary.display()))?;
         let document = json!({
             "exit": output.status.code(),
-            "stdout": outcome::of_output(&output.stdout, &self.place.names, with),
-            "stderr": outcome::of_output(&output.stderr, &self.place.names, with),
+            "stdout": outcome::of_output(&output.stdout, &self.target.names, with),
+            "stderr": outcome::of_output(&output.stderr, &self.target.names, with),
         });
         Ok((
             document,
@@ -360,7 +364,7 @@ impl ScenarioRunner<'_> {
             Body::Text(text) => Some(self.fill(text).into_bytes()),
             Body::Repeat(unit, times) => Some(unit.to_string().repeat(*times).into_bytes()),
             Body::Hex(bytes) => Some(bytes.clone()),
-            Body::File(name) => Some(read(&self.place.folder, name)?),
+            Body::File(name) => Some(read(&self.target.folder, name)?),
             Body::Many(times, op) => {
                 let ops: Vec<String> = (0..*times)
                     .map(|n| op.replace('#', &n.to_string()))
@@ -386,7 +390,7 @@ fn read(folder: &Path, name: &str) -> Result<Vec<u8>> {
     std::fs::read(folder.join(name)).with_context(|| format!("read {name}"))
 }
 
-fn holds(until: &Until, outcome: &Value, raw: &str) -> bool {
+fn is_satisfied(until: &Until, outcome: &Value, raw: &str) -> bool {
     match until {
         Until::Status(status) => outcome["status"] == *status,
         Until::Contains(text) => raw.contains(text.as_str()),

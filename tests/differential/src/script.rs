@@ -125,7 +125,7 @@ pub(crate) enum Source {
 }
 
 /// Condition for retrying a step. The step is repeated until the condition holds, for at most
-/// [`crate::play::UNTIL_LIMIT`].
+/// [`crate::runner::UNTIL_LIMIT`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Until {
     Status(u16),

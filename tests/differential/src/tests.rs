@@ -10,8 +10,8 @@ use serde_json::Value;
 use crate::cli::compare_outcomes;
 use crate::differences::{self, Difference};
 use crate::normal::Names;
-use crate::play::{Place, play};
 use crate::report::{Counts, Report};
+use crate::runner::{ScenarioTarget, run_scenario};
 use crate::script;
 
 const BASELINE_RESPONSE: &str = "HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nVary: Accept-Encoding\r\nX-Consul-Index: 12\r\n\
@@ -50,7 +50,7 @@ fn serve(mut stream: TcpStream, answer: &str) {
 
 fn outcomes(address: SocketAddr, scenario: &str) -> Vec<Value> {
     let family = script::parse("t", scenario).unwrap();
-    let place = Place {
+    let target = ScenarioTarget {
         http: address,
         dns: address,
         binary: PathBuf::from("false"),
@@ -58,7 +58,7 @@ fn outcomes(address: SocketAddr, scenario: &str) -> Vec<Value> {
         names: Names::default(),
         token: String::new(),
     };
-    play(place, None, &family.scenarios[0])
+    run_scenario(target, None, &family.scenarios[0])
 }
 
 /// Returns the mismatching paths when the second server responds with `altered`.

@@ -32,7 +32,7 @@ fn random_server_faults_do_not_lose_writes() {
         w.settle();
         w.until("three voters", || (voters(&w) == 3).then_some(()));
     }
-    load.finish(&w).hold();
+    load.finish(&w).assert_consistent();
 }
 
 /// A fault that can be injected into a server.

@@ -51,7 +51,7 @@ fn copied_server_fails_to_start_without_disrupting_cluster() {
         });
         assert_eq!(w.raft_servers(of).len(), 3, "the copy counts for nothing");
     }
-    load.finish(&w).hold();
+    load.finish(&w).assert_consistent();
 }
 
 #[test]

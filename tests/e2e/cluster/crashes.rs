@@ -26,7 +26,7 @@ fn acknowledged_writes_survive_repeated_leader_kills() {
         });
         w.restart(leader);
     }
-    load.finish(&w).hold();
+    load.finish(&w).assert_consistent();
 }
 
 #[test]
@@ -51,7 +51,7 @@ fn paused_leader_does_not_serve_stale_reads_after_resuming() {
         w.resume(leader);
         w.settle();
     }
-    load.finish(&w).hold();
+    load.finish(&w).assert_consistent();
 }
 
 #[test]
@@ -71,7 +71,7 @@ fn acknowledged_writes_survive_crash_of_all_servers() {
         }
         w.settle();
     }
-    load.finish(&w).hold();
+    load.finish(&w).assert_consistent();
 }
 
 #[test]

@@ -40,7 +40,7 @@ struct Key {
 
 /// Totals of a finished load run.
 #[derive(Debug, Default)]
-pub struct Figures {
+pub struct LoadTotals {
     pub acknowledged: u64,
     pub unknown: u64,
     pub reads: u64,
@@ -103,13 +103,13 @@ impl Load {
     }
 
     /// Stops the load, reads every key back from every running agent, and returns the totals.
-    pub fn finish(self, world: &World) -> Figures {
+    pub fn finish(self, world: &World) -> LoadTotals {
         self.stop.store(true, Ordering::SeqCst);
         for thread in self.threads {
             thread.join().expect("writers and readers do not panic");
         }
         world.settle();
-        let mut totals = Figures::default();
+        let mut totals = LoadTotals::default();
         for key in &self.keys {
             let floor = key.floor.load(Ordering::SeqCst);
             for n in world.running() {
@@ -136,10 +136,10 @@ impl Load {
     }
 }
 
-impl Figures {
+impl LoadTotals {
     /// Asserts that no write was lost, no read was stale, and at least one write and one read succeeded.
     #[track_caller]
-    pub fn hold(&self) {
+    pub fn assert_consistent(&self) {
         assert_eq!((self.lost, self.stale_reads), (0, 0), "{self:?}");
         assert!(
             self.acknowledged > 0 && self.reads > 0,
