@@ -51,7 +51,7 @@ def record(request):
     sys.stdout.flush()
 
 
-def judge(calls, switches):
+def check_calls(calls, switches):
     rows = [line.split(" ", 2) for line in calls.splitlines()]
     failures = sorted((float(at), kind, result) for at, kind, result in rows if result.startswith(FAILED))
     for line in switches.splitlines():
@@ -78,6 +78,6 @@ match sys.argv[1:]:
                 threading.Thread(target=record, args=[each]).start()
             time.sleep(INTERVAL)
     case ["judge", *files]:
-        sys.exit(judge(*(pathlib.Path(file).read_text() for file in files)))
+        sys.exit(check_calls(*(pathlib.Path(file).read_text() for file in files)))
     case _:
         sys.exit(__doc__)

@@ -37,7 +37,7 @@ def as_nobody_special() -> tuple[list[str], pwd.struct_passwd | None]:
     if not IS_ROOT:
         return ["unshare", "--user", "--map-user=1000", "--map-group=1000"], None
     user = pwd.getpwnam("postgres")
-    # Patroni may lie in root's home.
+    # Patroni may be installed in root's home directory.
     reading = ["--inh-caps=+dac_read_search", "--ambient-caps=+dac_read_search"]
     return ["setpriv", f"--reuid={user.pw_uid}", f"--regid={user.pw_gid}", "--clear-groups", *reading], user
 
@@ -142,7 +142,7 @@ def is_primary(report: Report, what: str, member: Member, seconds: int = IN_DNS)
     report.check(f"{what}: it takes writes", writes(member.address), "yes")
 
 
-def story(report: Report, folder: pathlib.Path, python: str, stack: contextlib.ExitStack) -> None:
+def run_scenario(report: Report, folder: pathlib.Path, python: str, stack: contextlib.ExitStack) -> None:
     """Two members, a switchover and a loss."""
     first = Member("a", "127.0.0.11", folder, python, stack)
     is_primary(report, "start", first, SOON)
@@ -170,7 +170,7 @@ def main() -> None:
             stack.callback(agent.kill)
             agent.start("-dev")
             agent.wait_ready()
-            story(report, folder, python, stack)
+            run_scenario(report, folder, python, stack)
     finally:
         if report.failed or sys.exc_info()[0]:
             print_logs(folder)

@@ -1,4 +1,4 @@
-"""Plays each scenario on all paths, and reports where a path differs from the direct connection or from weft's counts."""
+"""Runs each scenario on all paths, and reports differences from the direct connection or from weft's metrics."""
 
 import asyncio
 import collections
@@ -9,8 +9,8 @@ from . import scenarios
 from .counts import MetricsReader, describe_counts, expected_counts, total
 from .differences import is_equivalent, may_be_repeated
 from .mesh import ROUTES, cut_links
-from .player import STALLED, play
 from .protocols.tcp import cancel
+from .runner import STALLED, run_scenario
 from .script import PEER, describe
 
 # Each stall takes a whole timeout, so a protocol's part ends after this many scenarios with one.
@@ -74,21 +74,21 @@ class PathComparison:
     async def compare(self, scenario, routes, interruption):
         """The first route is the direct one. Returns whether a conversation has stalled."""
         routes = [route for route in routes if route.path not in scenario.skipped_paths]
-        results = await asyncio.gather(*(play(route, scenario, interruption) for route in routes))
+        results = await asyncio.gather(*(run_scenario(route, scenario, interruption) for route in routes))
         await asyncio.gather(
-            *(self.check(scenario, route, results[0], players) for route, players in zip(routes, results, strict=True))
+            *(self.check(scenario, route, results[0], runners) for route, runners in zip(routes, results, strict=True))
         )
         return any(
-            STALLED in observed for players in results for player in players for observed in player.observed.values()
+            STALLED in observed for runners in results for runner in runners for observed in runner.observed.values()
         )
 
-    async def check(self, scenario, route, direct, players):
-        differing = [pair for pair in zip(direct, players, strict=True) if not is_same(*pair)]
+    async def check(self, scenario, route, direct, runners):
+        differing = [pair for pair in zip(direct, runners, strict=True) if not is_same(*pair)]
         repeated, route.repeated = [request for request in route.repeated if not may_be_repeated(request)], []
-        counted, expected = await self.new_counts(scenario, route, players)
+        counted, expected = await self.new_counts(scenario, route, runners)
         details = []
         if differing:
-            problem = f"{len(differing)} of {len(players)} conversations differ"
+            problem = f"{len(differing)} of {len(runners)} conversations differ"
         elif repeated:
             problem = f"the server has received again: {repeated}"
         elif counted != expected:
@@ -97,13 +97,13 @@ class PathComparison:
         else:
             return
         self.failed += 1
-        print_failure(scenario, problem, differing[0] if differing else (direct[0], players[0]), details)
+        print_failure(scenario, problem, differing[0] if differing else (direct[0], runners[0]), details)
 
-    async def new_counts(self, scenario, route, players):
+    async def new_counts(self, scenario, route, runners):
         """What weft has counted since the route's last scenario, and what the clients have."""
         if route.path == "direct":
             return None, None
-        expected = expected_counts(players, ["outbound"] if scenario.part == "killed" else ["outbound", "inbound"])
+        expected = expected_counts(runners, ["outbound"] if scenario.part == "killed" else ["outbound", "inbound"])
         before = self.counted.get(route, collections.Counter())
         # A proxy counts a request after its client has seen the end.
         after = await last_result_async(
@@ -126,9 +126,9 @@ def print_failure(scenario, problem, pair, details):
         f"FAIL  {route.protocol}, {route.path}, {scenario.title}: {problem}",
         f"conversation: {describe(pair[1].turns)}",
         *(
-            f"{side}, {player.route.path + ':':11} {'; '.join(player.observed[side]) or 'nothing'}"
+            f"{side}, {runner.route.path + ':':11} {'; '.join(runner.observed[side]) or 'nothing'}"
             for side in PEER
-            for player in pair
+            for runner in pair
         ),
         *details,
         f"repeat with: --protocol {route.protocol} --part {scenario.part} --seed {scenario.seed} --count 1",

@@ -50,15 +50,15 @@ class MetricsReader:
         return by_service
 
 
-def expected_counts(players, directions):
+def expected_counts(runners, directions):
     return collections.Counter(
-        (direction, *count) for player in players for count in counts_of(player) for direction in directions
+        (direction, *count) for runner in runners for count in counts_of(runner) for direction in directions
     )
 
 
-def counts_of(player):
+def counts_of(runner):
     """The metrics that one conversation increments, each with its status."""
-    protocol, observed, last_step = player.route.protocol, player.observed[CLIENT], player.turns[-1][-1]
+    protocol, observed, last_step = runner.route.protocol, runner.observed[CLIENT], runner.turns[-1][-1]
     if protocol == "tcp":
         return [("connections_opened", ""), ("connections_closed", "")]
     if not observed:

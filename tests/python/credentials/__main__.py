@@ -89,7 +89,7 @@ def run_seed(seed, arguments):
                 shutil.copy(log, target)
         elif mismatches:
             print_logs(folder)
-    counts = ", ".join(f"{count} {verdict}" for verdict, count in driver.judged.items())
+    counts = ", ".join(f"{count} {verdict}" for verdict, count in driver.verdict_counts.items())
     print(
         f"seed {seed}: {len(mismatches)} mismatches in {time.monotonic() - start:.0f} s; expected results: {counts}",
         flush=True,

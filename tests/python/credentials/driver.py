@@ -100,7 +100,7 @@ class Driver:
         self.ca_of_snapshot = {}
         # By subject: the expected verdict, once it has been observed or has been reported as missing.
         self.confirmed, self.reported = {}, {}
-        self.judged = dict.fromkeys(Verdict, 0)
+        self.verdict_counts = dict.fromkeys(Verdict, 0)
 
     def run(self, step):
         admission = self.model.admission(step) if isinstance(step, Join | Clone) else None
@@ -334,7 +334,7 @@ class Driver:
             if check.kind not in self.ignored and self.reported.get(check.subject) is not check.expected
         ]
         for check in pending:
-            self.judged[check.expected] += 1
+            self.verdict_counts[check.expected] += 1
         while pending:
             seconds = time.monotonic() - start
             with concurrent.futures.ThreadPoolExecutor(CONCURRENT_PROBES) as pool:

@@ -141,7 +141,7 @@ class Failover:
         return f"kill and restart the leader of {self.datacenter}"
 
 
-# Every run begins with these. The proxies of the two machines judge leaf certificates, and no later step names them.
+# Every run begins with these. The proxies of the two machines verify leaf certificates, and no later step names them.
 SET_UP = [
     Join(Machine(f"db-{name}", name, "db", ("db",)), JoinToken(f"db-token-{name}", name, "db", ("db",)))
     for name in DATACENTERS

@@ -1,4 +1,4 @@
-"""Plants one fault per seed, lets clients meet it, and judges the first answer of `weft explain` and `weft check`.
+"""Plants one fault per seed, lets clients meet it, and evaluates the first answer of `weft explain` and `weft check`.
 
     python3 -m tests.python.diagnosis WEFT FIRST LAST [WORD...]   WORD: only faults whose name contains one of these
 
@@ -35,7 +35,7 @@ def combination(seed):
     return order[seed % len(order)]
 
 
-def judge(planted, code, answer, is_failing, outages):
+def evaluate(planted, code, answer, is_failing, outages):
     cause = next((step for step in answer.get("Steps", []) if step["ID"] == answer["Cause"]), None)
     if is_failing and code == 0:
         return WORKS
@@ -74,7 +74,7 @@ def examine(site, seed):
     code, answer = site.machines[queried].json_of(f"explain {QUESTIONS[path]}")
     failed_part = client.failed_part(since)
     is_failing = failed_part >= FAILING_PART
-    result, notes = judge(planted, code, answer, is_failing, client.outages(since - 60)), []
+    result, notes = evaluate(planted, code, answer, is_failing, client.outages(since - 60)), []
     if planted.finding:
         is_seen = last_result(
             lambda: is_found(site.machines["peer" if place == "peer" else queried], planted.finding),

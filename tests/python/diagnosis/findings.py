@@ -1,4 +1,4 @@
-"""Judges `weft check` through a fault or a harmless event.
+"""Evaluates the output of `weft check` during a fault or a harmless event.
 
 With a fault, the first line must be about the cause, no command may have a placeholder, and the findings must end after the repair.
 An event must cause no finding. Each gets a new site, because findings compare the traffic with that of the minutes before.
@@ -94,7 +94,7 @@ def examine_fault(site, name, report, is_quick):
     settle(site, report, is_quick)
     next(steps)
     began = time.monotonic()
-    # Calls outlast some of the other faults, and the seeded test judges their explanations.
+    # Calls outlast some of the other faults, and the seeded test evaluates their explanations.
     is_outage = name in GATEWAY_FAULTS
     if is_outage:
         report.check("clients fail", last_result(site.clients[fault.path].is_failing), True)

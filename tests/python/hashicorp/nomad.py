@@ -332,7 +332,7 @@ def status_of(pid, file="status"):
 
 
 def compare(cluster, expect, _):
-    """Prints figures, and judges none."""
+    """Prints measurements without checking them against limits."""
     cluster.start_nomad()
     cluster.api.put("/config", HTTP)
     cluster.allow("*", "api")

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Disks that lose power, lie or fill up: file systems on loop images, which only root may mount.
+"""Disks that lose power, drop syncs or fill up: file systems on loop images, which only root may mount.
 
 disk_faults.py append FILE COUNT              appends to FILE and syncs, again and again; COUNT has the number
 disk_faults.py without-syncs PROGRAM [ARG...] runs a program whose syncs succeed and do nothing"""

@@ -1,4 +1,4 @@
-"""Long tests of three servers whose disks lose power, lie or fill up. Needs root.
+"""Long tests of three servers whose disks lose power, drop syncs or fill up. Needs root.
 
     python3 -m tests.python.long.disks WEFT                            1,000 power cuts, 1,000 kills, disks that lie, and 100 that fill up
     python3 -m tests.python.long.disks WEFT --cuts 20 --fs xfs         only these faults, and only on xfs
@@ -60,9 +60,10 @@ WAIT_SECONDS_MAX, WRITE_SECONDS_MAX = 60, 20
 PAUSE_SECONDS = 0.02
 # Writes must continue this soon after a full disk has room again.
 ROOM_SECONDS_MAX = 5
-LIES = 20
-# Cuts of a disk that lies, until the control has lost something, too. On a busy machine it may not have begun to write.
-CUTS_PER_LIE_MAX = 10
+DROPPED_SYNC_FAULTS = 20
+# Maximum number of power cuts in one dropped-sync fault. Cuts are repeated until the control process also loses data,
+# because on a busy machine it may not have started writing yet.
+CUTS_PER_FAULT_MAX = 10
 PROGRESS_FAULTS = 100
 # What a server advises whose disk has lost data.
 REMEDY = re.compile("rejoins? as a new|join again as a new")
@@ -379,43 +380,45 @@ async def kill(cluster: DiskCluster, number: int) -> None:
         await cluster.begin(servers)
 
 
-async def lie(cluster: DiskCluster, number: int) -> None:
+async def drop_syncs(cluster: DiskCluster, number: int) -> None:
     """The disk of one server reports syncs that it has not done, and loses power; every second time, all servers do.
     Repeated until the control shows that the cut has lost data."""
-    for _ in range(CUTS_PER_LIE_MAX):
-        if await cut_power_of_liar(cluster, number):
+    for _ in range(CUTS_PER_FAULT_MAX):
+        if await cut_power_without_syncs(cluster, number):
             return
-    raise RuntimeError(f"the control has lost nothing in {CUTS_PER_LIE_MAX} power cuts without syncs: they do not work")
+    raise RuntimeError(
+        f"the control has lost nothing in {CUTS_PER_FAULT_MAX} power cuts without syncs: they do not work"
+    )
 
 
-async def cut_power_of_liar(cluster: DiskCluster, number: int) -> bool:
+async def cut_power_without_syncs(cluster: DiskCluster, number: int) -> bool:
     """Whether the control, which does not sync either, has lost numbers."""
-    liar = cluster.servers[number % len(cluster.servers)]
+    faulty = cluster.servers[number % len(cluster.servers)]
     await until_voters(cluster)
-    await together(liar.kill(), cluster.control.kill())
-    liar.has_syncs = False
-    await together(liar.start(), cluster.control.start(has_syncs=False))
-    await liar.get("/kv/none")
+    await together(faulty.kill(), cluster.control.kill())
+    faulty.has_syncs = False
+    await together(faulty.start(), cluster.control.start(has_syncs=False))
+    await faulty.get("/kv/none")
     await asyncio.sleep(random.uniform(0.5, 8))
     newest = list(cluster.load.newest)
-    fault, servers = "disk that lies, power cut there", [liar]
+    fault, servers = "disk that lies, power cut there", [faulty]
     if number % 2:
         fault, servers = "disk that lies, power cut of all", cluster.servers
     async with cluster.counted(fault) as figures:
         has_lost_data = await cluster.end(servers, is_power_cut=True) > 1
-        if has_lost_data and liar.missing_in_log(newest) < len(newest) / 2:
-            raise RuntimeError(f"the log of {liar.name} has the newest writes: its disk does not lie")
-        liar.has_syncs = True
+        if has_lost_data and faulty.missing_in_log(newest) < len(newest) / 2:
+            raise RuntimeError(f"the log of {faulty.name} has the newest writes: its disk does not lie")
+        faulty.has_syncs = True
         await together(cluster.begin(servers), cluster.control.start())
         try:
-            await liar.get("/kv/none")
+            await faulty.get("/kv/none")
         except FailedStart as error:
             if not REMEDY.search(str(error)):
                 raise
             # Follows the advice in the message.
             figures.replaced += 1
-            shutil.move(liar.raft, liar.raft.with_name(f"raft-{time.time_ns()}"))
-            await liar.start()
+            shutil.move(faulty.raft, faulty.raft.with_name(f"raft-{time.time_ns()}"))
+            await faulty.start()
     return has_lost_data
 
 
@@ -484,7 +487,7 @@ async def run_all(options: argparse.Namespace, figures: list[FaultFigures]) -> l
     )
     steps = [FaultStep(name, cause, -(-count // len(options.fs))) for name, cause, count in counts if count]
     if options.lying:
-        steps.append(FaultStep("disks that lie", lie, LIES))
+        steps.append(FaultStep("disks that lie", drop_syncs, DROPPED_SYNC_FAULTS))
     failures = []
     for file_system, step in itertools.product(options.fs, steps):
         folder = pathlib.Path(tempfile.mkdtemp(prefix="weft-disks-"))
@@ -541,7 +544,9 @@ def parse() -> argparse.Namespace:
     parser.add_argument("--cuts", type=int, default=0, metavar="N", help="number of power cuts")
     parser.add_argument("--kills", type=int, default=0, metavar="N", help="number of kills")
     parser.add_argument(
-        "--lying", action="store_true", help=f"on each file system {LIES} power cuts of disks that do not sync"
+        "--lying",
+        action="store_true",
+        help=f"on each file system {DROPPED_SYNC_FAULTS} power cuts of disks that do not sync",
     )
     parser.add_argument("--full", type=int, default=0, metavar="N", help="number of times that the disks fill up")
     parser.add_argument("--fs", default="ext4,xfs", help="file systems that share these numbers; default ext4,xfs")

@@ -18,23 +18,25 @@ BUFFERED_BYTES_MAX = 100 << 20
 TEXT = random.Random(0).randbytes(200_000).hex().encode()
 
 
-async def play(route, scenario, interruption=None):
-    """Returns a player for each conversation. `interruption` is awaited at a turn that is empty in all of them."""
-    first = ConversationPlayer(route, scenario.conversations[0])
+async def run_scenario(route, scenario, interruption=None):
+    """Runs the scenario on a route, and returns the runner of each conversation.
+
+    `interruption` is awaited at any turn that is empty in all conversations."""
+    first = ConversationRunner(route, scenario.conversations[0])
     owner = first if scenario.shares_connection else None
-    players = [first, *(ConversationPlayer(route, turns, owner) for turns in scenario.conversations[1:])]
+    runners = [first, *(ConversationRunner(route, turns, owner) for turns in scenario.conversations[1:])]
     for turns in itertools.zip_longest(*scenario.conversations, fillvalue=[]):
         if not any(turns):
             await interruption()
-        await asyncio.gather(*(player.take_turn(turn) for player, turn in zip(players, turns, strict=True)))
-    for player in players:
-        await player.close()
-    return players
+        await asyncio.gather(*(runner.take_turn(turn) for runner, turn in zip(runners, turns, strict=True)))
+    for runner in runners:
+        await runner.close()
+    return runners
 
 
-class ConversationPlayer:
+class ConversationRunner:
     def __init__(self, route, turns, connection_owner=None):
-        """`connection_owner`: an earlier player with the client connection to use, instead of a new one."""
+        """`connection_owner`: an earlier runner with the client connection to use, instead of a new one."""
         self.route, self.turns, self.connection_owner = route, turns, connection_owner
         self.ends = {}
         self.observed = {CLIENT: [], SERVER: []}
