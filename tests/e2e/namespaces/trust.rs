@@ -31,6 +31,18 @@ fn register(agent: &Api, namespace: &str, application: &Application, proxy: &Val
     }
 }
 
+/// Allows `web` to call `db` within a namespace, using a token that may write only the intentions of `db`.
+fn allow_web_to_db(agent: &Api, namespace: &str) {
+    let service_rule = r#"service "db" { policy = "read" intentions = "write" }"#;
+    let rules = format!(r#"namespace "{namespace}" {{ {service_rule} }}"#);
+    let path = format!("/v1/connect/intentions/exact?source=web&destination=db&ns={namespace}");
+    agent
+        .with_rules(&rules)
+        .put(&path, r#"{"Action":"allow"}"#)
+        .unwrap()
+        .ok();
+}
+
 #[test]
 fn cross_namespace_call_is_denied_until_intention_allows_it() {
     let w = world(1);
@@ -56,14 +68,7 @@ fn cross_namespace_call_is_denied_until_intention_allows_it() {
             &web,
             &proxy("web", 21_000 + n, web.address(), &upstreams),
         );
-        let service_rule = r#"service "db" { policy = "read" intentions = "write" }"#;
-        let rules = format!(r#"namespace "{namespace}" {{ {service_rule} }}"#);
-        let path = format!("/v1/connect/intentions/exact?source=web&destination=db&ns={namespace}");
-        client
-            .with_rules(&rules)
-            .put(&path, r#"{"Action":"allow"}"#)
-            .unwrap()
-            .ok();
+        allow_web_to_db(&client, namespace);
         (db, web)
     });
     let reaches = |address: &str, db: &str| assert_eq!(w.until(db, || ask(address).ok()), db);
