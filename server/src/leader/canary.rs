@@ -21,8 +21,8 @@ use crate::server_core::ServerCore;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between traffic queries. Agents report every five seconds.
 const OBSERVE_INTERVAL: Duration = Duration::from_secs(5);
-/// Maximum number of writes per canary in one round: the resolver, the splitter, and the canary entry before and after
-/// those two.
+/// Maximum number of writes per canary in one round. The canary entry is written first, then the resolver and the
+/// splitter, and finally the canary entry again.
 const WRITES_PER_ROUND_MAX: usize = 4;
 /// Maximum number of canaries that are observed at the same time.
 const OBSERVED_AT_ONCE_MAX: usize = 8;

@@ -422,6 +422,9 @@ mod tests {
         theirs.write_all(&[0; PREFACE_BYTES]).await.unwrap();
         watched.read_exact(&mut [0; PREFACE_BYTES]).await.unwrap();
         let later = tokio::time::timeout(TIMEOUTS.stall * 3, watched.read_u8()).await;
-        assert!(later.is_err(), "pings judge from here on: {later:?}");
+        assert!(
+            later.is_err(),
+            "only pings detect a dead connection now: {later:?}"
+        );
     }
 }

@@ -470,7 +470,7 @@ async fn pod_is_reported_late_when_plugin_stops_waiting() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn pod_delayed_by_plugin_after_reboot_is_not_reported_late() {
+async fn late_capture_is_not_reported_if_plugin_delays_pod_after_reboot() {
     let node = WatchedNode::new();
     node.note_sandbox("a");
     node.set_pod(Some(running())).await;
@@ -480,7 +480,7 @@ async fn pod_delayed_by_plugin_after_reboot_is_not_reported_late() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn pods_saved_by_older_agent_version_are_not_reported_late() {
+async fn late_capture_is_not_reported_for_pods_saved_by_older_version() {
     let node = WatchedNode::with_held_pod().await;
     let file = node.dir.path().join(KNOWN_PODS);
     let mut known: KnownPods = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
@@ -491,7 +491,7 @@ async fn pods_saved_by_older_agent_version_are_not_reported_late() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn pod_is_not_reported_late_after_record_is_recreated() {
+async fn late_capture_is_not_reported_after_record_is_recreated() {
     let node = WatchedNode::with_held_pod().await;
     node.set_pod(None).await;
     node.set_pod(Some(running())).await;

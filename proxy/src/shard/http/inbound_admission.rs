@@ -44,7 +44,7 @@ impl ProxyShard {
         downstream: &mut HttpConnection<A>,
         tokens: &mut VerifiedTokens,
     ) -> Result<ConcurrencyPermit, ErrorResponse> {
-        let judged = self
+        let decision = self
             .tokens
             .apply_intentions(call, inbound, request)
             .await
@@ -52,7 +52,7 @@ impl ProxyShard {
         tokens
             .distrusted
             .extend(inbound.tokens.payload_headers().map(str::to_owned));
-        judged?;
+        decision?;
         let permit = apply_limits(
             self.context.clock.monotonic(),
             call.service,
