@@ -21,9 +21,10 @@
 //! # Gateways
 //!
 //! `ARCHITECTURE.md` follows a request between two sidecars. An ingress or API gateway differs in the first steps:
-//! `ProxyShard::serve_outside_client` accepts a connection from outside the mesh, `GatewayListeners::upstream` selects
-//! the upstream by host, `ParsedRequest::set_forwarded_headers` replaces the forwarding headers of untrusted clients,
-//! and `RequestTokens::verify_route_tokens` verifies the tokens that the route requires.
+//! `ProxyShard::serve_outside_client` accepts a connection from outside the mesh,
+//! `ParsedRequest::set_forwarded_headers` replaces the forwarding headers of untrusted clients,
+//! `GatewayListeners::upstream` selects the upstream by host, and `RequestTokens::verify_route_tokens` verifies the
+//! tokens that the route requires.
 //!
 //! A terminating gateway differs in the last steps: `ProxyShard::serve_mesh_caller` selects the service by TLS server
 //! name, and `EndpointConnector::dial_external` connects to an instance outside the mesh. A mesh gateway forwards most

@@ -24,12 +24,12 @@
 //!
 //! # Consistent reads
 //!
-//! Unless a request allows stale results, `ServerCore::barrier` first brings the local state up to date. On a follower,
-//! `ReadIndexRounds` sends one request to the leader for all waiting reads. The leader confirms its leadership with a
-//! quorum, and the follower applies the log up to the index in the reply. The request contains the follower's own vote,
-//! which completes a quorum among three servers. In a larger cluster, the leader also collects other votes
-//! (`FollowerVotes`). If no leader is reachable within `performance.rpc_hold_timeout`, the read fails with
-//! `ReadError::NoLeader`.
+//! Unless a request allows stale results, or a leader with `performance.lease_reads` holds a valid lease,
+//! `ServerCore::barrier` first brings the local state up to date. On a follower, `ReadIndexRounds` sends one request to
+//! the leader for all waiting reads. The leader confirms its leadership with a quorum, and the follower applies the log
+//! up to the index in the reply. The request contains the follower's own vote, which completes a quorum among three
+//! servers. In a larger cluster, the leader also collects other votes (`FollowerVotes`). If no leader is reachable
+//! within `performance.rpc_hold_timeout`, the read fails with `ReadError::NoLeader`.
 //!
 //! # Entry points
 //!

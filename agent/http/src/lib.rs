@@ -4,13 +4,14 @@
 //! Paths, parameters, headers, status codes, error messages and JSON follow the Consul HTTP API. The crate also serves
 //! the files of the web UI.
 //!
-//! The API holds no state except for a cache of rendered bodies. It reads published snapshots through
+//! The API stores no catalog data or registrations of its own. It reads published snapshots through
 //! [`weft_cluster::Backend`] and this agent's registrations through [`weft_local::LocalState`].
 //!
 //! Requests arrive in `transport/`. `router.rs` builds the axum router from `table.rs` and dispatches each request to
 //! its handler (ADR 30). A client agent forwards requests to a server unless the path begins with `/v1/agent/` or
-//! `/v1/event/`. Requests under `/v1/agent/explain/` are always forwarded. Paths under the web UI's content path are
-//! served by `web_ui.rs`.
+//! `/v1/event/`. Requests under `/v1/agent/explain/` are always forwarded. A client agent also serves
+//! `/v1/openapi.json`, and the `?cached` reads that a view can answer. Paths under the web UI's content path are served
+//! by `web_ui.rs`.
 //!
 //! To add an endpoint:
 //!
