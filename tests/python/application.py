@@ -1,9 +1,11 @@
-"""An application in the mesh by `weft run` and `weft apply`, on machines whose join tokens name its services.
+"""Tests `weft run` and `weft apply` on a machine whose join token lists the application's services.
 
     python3 -B -m tests.python.application WEFT [--portable]
 
---portable omits what a build with that feature lacks: signals for the children of a script, and daemons.
-One line per check; exit 1 when any fails."""
+--portable skips what a build with that feature does not support: forwarding signals to the children of a script,
+and daemons.
+Prints one line per check, and exits with 1 if any check fails.
+"""
 
 import collections
 import concurrent.futures
@@ -31,11 +33,12 @@ from .harness import (
 from .harness.cluster import write_secret
 
 IS_PORTABLE = "--portable" in sys.argv[2:]
-# Not a loopback address.
+# A non-loopback source address, which simulates a request from another machine.
 OUTSIDE = "10.77.0.1"
 SHOP = 'service_defaults "db" { protocol = "http" }\nintention "web" "db" {}\n'
 ROUTER = 'service_router "db" { routes = [{ match = { http = { path_prefix = "/a" } } }] }\n'
-# Daemonizes before it listens, and answers a request once the file `called` is removed.
+# An HTTP server that daemonizes before it listens. On each request, it creates the file `called` and responds
+# once that file is removed.
 DAEMON = """
 import http.server, os, pathlib, socketserver, time
 if os.fork(): os._exit(0)
@@ -72,7 +75,7 @@ class Application:
         self.environment = {"PATH": os.environ["PATH"]}
 
     def weft(self, *arguments, token=None):
-        """Exit code and output, by default with the operator's token."""
+        """Runs weft and returns its exit code and output. Uses the operator's token by default."""
         environment = self.environment | {"WEFT_HTTP_TOKEN": self.api.token if token is None else token}
         command = [self.folder / "weft", *arguments]
         done = subprocess.run(
@@ -87,7 +90,7 @@ class Application:
         return done.returncode, done.stdout + done.stderr
 
     def run(self, log, *arguments):
-        """`weft run` without a token."""
+        """Starts `weft run` in the background, without a token."""
         command = [self.folder / "weft", "run", *arguments]
         return self.stack.enter_context(
             Program(command, self.folder / f"{log}.log", env=self.environment, cwd=self.folder)
@@ -195,7 +198,7 @@ def check_run(app):
 
 
 def check_restart(app):
-    """A predecessor was killed while it drained."""
+    """Checks that a new instance gets traffic after its predecessor was killed while draining."""
     app.api.put(
         "/agent/service/register", {"ID": "db-9004", "Name": "db", "Port": 9004, "Connect": {"SidecarService": {}}}
     )
@@ -325,7 +328,7 @@ def check_apply(app):
         ["service-router/db", "service-intentions/db mailer shop web"],
     )
     app.weft("intention", "delete", "-peer=east", "shop", "db")
-    # The router needs HTTP, so neither change is valid first.
+    # The router requires HTTP, so switching to TCP is valid only if the router is pruned in the same change.
     pruned = last_result(
         lambda: app.apply("shop", 'service_defaults "db" { protocol = "tcp" }', "-prune", "-dry-run"),
         lambda got: "warning" in got[1],

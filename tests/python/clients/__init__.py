@@ -1,1 +1,1 @@
-"""Real programs as clients of weft, and in its mesh."""
+"""Tests with third-party programs, both as clients of weft and as members of its mesh."""

@@ -1,5 +1,8 @@
-"""Real clients with narrow tokens, at a server that denies everything else: Consul's own command line, py-consul, npm's
-consul and Prometheus. Usage: acl.py WEFT CONSUL PROMETHEUS, run by the Python that has py-consul."""
+"""Tests third-party clients with restricted tokens against a default-deny server.
+
+The clients are the Consul CLI, py-consul, the npm package consul and Prometheus.
+Usage: acl.py WEFT CONSUL PROMETHEUS. Run it with a Python interpreter that has py-consul installed.
+"""
 
 import contextlib
 import json
@@ -19,7 +22,7 @@ weft, command_line, prometheus = sys.argv[1:]
 ADDRESS = "127.0.0.23"
 SETTINGS = 'acl { enabled = true default_policy = "deny" enable_token_persistence = true }'
 
-# A login as a CI system sends it, valid until 2126. Nobody has the private key any more.
+# `PUBLIC_KEY` verifies `LOGIN`, a JWT like those of a CI system, valid until 2126. The private key was discarded.
 PUBLIC_KEY = """-----BEGIN PUBLIC KEY-----
 MFkwEwYHKoZIzj0CAQYIKoZIzj0DAQcDQgAEQHixw0PwRIUPaeRrB65ZsuzYbos8
 +tXUjymU4lnnSmF8RT+UmvSGq6drIn6pL3FrSfI8r24j4mR7knTC93fYcQ==
@@ -37,7 +40,7 @@ service "web" { policy = "write" }
 node_prefix "" { policy = "read" }
 session_prefix "" { policy = "write" }
 """
-# What Prometheus needs, but for one service only.
+# The permissions that Prometheus needs, restricted to one service.
 SCRAPE_RULES = """
 agent_prefix "" { policy = "read" }
 node_prefix "" { policy = "read" }
@@ -46,7 +49,7 @@ service "web" { policy = "read" }
 
 
 def run(token, *arguments):
-    """Exit code and output of a command of Consul."""
+    """Runs the Consul CLI and returns its exit code and output."""
     environment = {"CONSUL_HTTP_ADDR": f"{ADDRESS}:8500", "CONSUL_HTTP_TOKEN": token}
     command = [command_line, *arguments]
     done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=SOON, check=False)
@@ -54,7 +57,7 @@ def run(token, *arguments):
 
 
 def made(token, *arguments):
-    """What a command has created or read."""
+    """Runs a Consul CLI command that must succeed, and returns its parsed JSON output."""
     code, output = run(token, *arguments, "-format=json")
     if code != 0:
         raise RuntimeError(f"consul {' '.join(arguments)}: {output}")
@@ -62,7 +65,7 @@ def made(token, *arguments):
 
 
 def bootstrap():
-    """The first token. A new server needs a moment until it can create it."""
+    """Bootstraps ACLs and returns the management token. Retries until the new server is ready."""
     end = time.monotonic() + SOON
     while True:
         try:
@@ -74,7 +77,7 @@ def bootstrap():
 
 
 def check_command_line(management, folder):
-    """Everything that `consul acl` manages; returns a token for applications."""
+    """Tests the `consul acl` commands. Returns the number of failures and a token for applications."""
     report = Report("consul acl")
     code, output = run("", "acl", "bootstrap")
     report.check("a second bootstrap is refused", (code, "no longer allowed" in output), (1, True))
@@ -116,7 +119,7 @@ def check_command_line(management, folder):
 
 
 def check_login(report, management, folder):
-    """`consul login` with a token that a CI system has signed."""
+    """Tests `consul login` with a JWT signed by a CI system."""
     config = {"JWTValidationPubKeys": [PUBLIC_KEY], "BoundAudiences": ["mesh"], "ClaimMappings": {"team": "team"}}
     made(management, "acl", "auth-method", "create", "-name=ci", "-type=jwt", f"-config={json.dumps(config)}")
     made(
@@ -141,7 +144,7 @@ def check_login(report, management, folder):
 
 
 def refused(call, *arguments, **options):
-    """Whether the library reports a missing right."""
+    """Returns whether the call raises a permission error."""
     try:
         call(*arguments, **options)
     except consul.ACLPermissionDenied:
@@ -150,7 +153,7 @@ def refused(call, *arguments, **options):
 
 
 def check_python(token):
-    """py-consul with a token for one service and one part of the keys."""
+    """Tests py-consul with a token that is restricted to one service and one key prefix."""
     report = Report("py-consul with a token")
     c = consul.Consul(host=ADDRESS, port=8500, token=token)
     report.check("put", c.kv.put("app/a", "one"), True)
@@ -176,7 +179,7 @@ def check_python(token):
 
 
 def check_prometheus(tokens, folder):
-    """`tokens`: for each job its token and the services that Prometheus finds with it."""
+    """Tests service discovery in Prometheus. `tokens` maps each job to its token and the services it should find."""
     report = Report("Prometheus with a token")
     listen = f"{ADDRESS}:9090"
     jobs = "".join(
@@ -197,7 +200,7 @@ def check_prometheus(tokens, folder):
     def ready():
         try:
             return ask(f"http://{listen}/-/ready") is not None
-        except RuntimeError:  # Before it is, Prometheus answers 503.
+        except RuntimeError:  # Prometheus responds with 503 while it starts.
             return False
 
     arguments = [
@@ -219,7 +222,8 @@ def main():
     with tempfile.TemporaryDirectory() as name:
         folder = pathlib.Path(name)
         with contextlib.ExitStack() as stack:
-            # Consul's command line creates the first token, which a cluster of `weft init` has already.
+            # Start a bare server, because the Consul CLI must bootstrap ACLs and `weft init` would already have
+            # done so.
             server = Agent(folder, "closed", ADDRESS, weft)
             stack.callback(server.kill)
             server.start("-server", "-bootstrap-expect=1", f"-data-dir={server.data_dir}", f"-hcl={SETTINGS}")

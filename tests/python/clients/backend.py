@@ -1,11 +1,11 @@
-"""Instances for real programs to find: small web servers, and entries in the catalog."""
+"""Service instances for third-party programs to discover: small web servers and catalog entries."""
 
 import http.server
 import threading
 
 
 def register(api, node, address, service, meta=None, status="passing"):
-    """An instance on a node of its own, written into the catalog. Returns what takes it out again."""
+    """Registers an instance on its own node in the catalog. Returns a function that deregisters the node."""
     body = {"Node": node, "Address": address, "NodeMeta": meta or {}, "Service": service}
     body["Check"] = {"CheckID": f"{node}-check", "Name": "check", "Status": status, "ServiceID": service["ID"]}
     if not api.put("/catalog/register", body):
@@ -14,7 +14,7 @@ def register(api, node, address, service, meta=None, status="passing"):
 
 
 class Backend:
-    """A web server on an address of its own that answers every GET with its name; `/sick` paths follow its health."""
+    """A web server that responds to every GET with its name. `/health` returns 503 while `healthy` is false."""
 
     def __init__(self, name, address, port):
         self.name, self.address, self.port = name, address, port
@@ -33,6 +33,6 @@ class Backend:
                 pass
 
         self.server = http.server.ThreadingHTTPServer((address, port), Answer)
-        # A caller that was cut off is no news.
+        # Client disconnects are expected, so do not print tracebacks.
         self.server.handle_error = lambda *_: None
         threading.Thread(target=self.server.serve_forever, daemon=True).start()

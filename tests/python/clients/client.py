@@ -1,4 +1,7 @@
-"""py-consul against a server: register, watch, lock, recurse, transact. Usage: client.py ADDRESS."""
+"""Tests py-consul against a server: registration, watches, keys, locks and transactions.
+
+Usage: client.py ADDRESS.
+"""
 
 import base64
 import sys
@@ -19,7 +22,7 @@ def in_background(call):
     box = []
     thread = threading.Thread(target=lambda: box.append(call()), daemon=True)
     thread.start()
-    time.sleep(0.2)  # let the request arrive before what it waits for
+    time.sleep(0.2)  # Let the blocking query arrive before the change that it waits for.
 
     def result():
         thread.join(15)
@@ -32,7 +35,7 @@ def passing(name):
     return [entry["Service"]["ID"] for entry in c.health.service(name, passing=True)[1]]
 
 
-# A service with a TTL check; a watcher sees it come, become healthy and go.
+# Register a service with a TTL check, and follow its health with blocking queries.
 index, _ = c.health.service("pyweb")
 watch = in_background(lambda: c.health.service("pyweb", index=index, wait="10s"))
 c.agent.service.register("pyweb", service_id="pyweb-1", port=8080, tags=["v1"], check=consul.Check.ttl("30s"))
@@ -53,7 +56,7 @@ check("a watcher sees it fail", seen, [])
 c.agent.service.deregister("pyweb-1")
 check("the catalog forgets it", last_result(lambda: c.catalog.service("pyweb")[1], []), [])
 
-# Keys.
+# Key/value store.
 check("put", c.kv.put("py/a", "one"), True)
 check("get", c.kv.get("py/a")[1]["Value"], b"one")
 check("a missing key", c.kv.get("py/none")[1], None)
@@ -73,7 +76,7 @@ watch = in_background(lambda: c.kv.get("py/a", index=index, wait="10s"))
 c.kv.put("py/a", "four")
 check("a watched key wakes", watch()[1]["Value"], b"four")
 
-# A lock by session.
+# Locks held by sessions.
 first = c.session.create("py-first", lock_delay=0, ttl=30, behavior="release")
 second = c.session.create("py-second", lock_delay=0)
 check("acquire", c.kv.put("py/lock", "first", acquire=first), True)
@@ -87,7 +90,7 @@ check("a destroyed session lets go", c.kv.get("py/lock")[1].get("Session"), None
 check("sessions are listed", first in [s["ID"] for s in c.session.list()[1]], True)
 c.session.destroy(first)
 
-# A transaction.
+# Transactions.
 value = base64.b64encode(b"in txn").decode()
 answer = c.txn.put([{"KV": {"Verb": "set", "Key": "py/txn", "Value": value}}, {"KV": {"Verb": "get", "Key": "py/txn"}}])
 check("txn", [base64.b64decode(r["KV"]["Value"]) for r in answer["Results"] if r["KV"]["Value"]], [b"in txn"])

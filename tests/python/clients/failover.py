@@ -1,7 +1,10 @@
-"""Patroni and PostgreSQL, with weft as the store that elects the primary: after a switchover and after a kill -9 of
-the primary, DNS names the new one. Usage: failover.py WEFT PYTHON, where PYTHON is one that has Patroni.
+"""Tests Patroni and PostgreSQL with weft as the store for leader election.
 
-All of it runs in namespaces of its own, which end with it: 127.0.0.1 there is nobody else's."""
+DNS must resolve to the new primary after a switchover, and after a kill -9 of the primary.
+Usage: failover.py WEFT PYTHON, where PYTHON is an interpreter that has Patroni installed.
+
+The test runs in its own Linux namespaces, so it can use 127.0.0.1 without conflicts.
+"""
 
 import contextlib
 import json
@@ -29,11 +32,14 @@ from ..harness import (
 
 IS_ROOT = in_own_network()
 SCOPE = "books"
-IN_DNS = 5  # Seconds until the new primary is found by its name.
+IN_DNS = 5  # Maximum seconds until DNS resolves to the new primary.
 
 
 def as_nobody_special() -> tuple[list[str], pwd.struct_passwd | None]:
-    """PostgreSQL refuses to be root: a prefix for its commands, and who owns its files then."""
+    """Returns a command prefix that runs PostgreSQL as a non-root user, which PostgreSQL requires.
+
+    The second value is the user who must own the files, or None if their owner can stay.
+    """
     if not IS_ROOT:
         return ["unshare", "--user", "--map-user=1000", "--map-group=1000"], None
     user = pwd.getpwnam("postgres")
@@ -43,7 +49,7 @@ def as_nobody_special() -> tuple[list[str], pwd.struct_passwd | None]:
 
 
 class Member:
-    """A PostgreSQL with the Patroni that looks after it."""
+    """A PostgreSQL server and the Patroni process that manages it."""
 
     def __init__(self, name: str, address: str, folder: pathlib.Path, python: str, stack: contextlib.ExitStack) -> None:
         self.name, self.address, self.folder = name, address, folder
@@ -88,16 +94,16 @@ class Member:
         }
 
     def role(self) -> str | None:
-        """What it is once it works; None before."""
+        """Returns the member's role, or None if the member is not running yet."""
         try:
             state = json.loads(ask(f"http://{self.address}:8008/patroni") or "{}")
-        except RuntimeError:  # It answers 503 while it starts.
+        except RuntimeError:  # Patroni responds with 503 while it starts.
             return None
         works = state.get("state") == "running" or state.get("replication_state") == "streaming"
         return state.get("role") if works else None
 
     def kill(self) -> None:
-        """kill -9 of Patroni and of all of PostgreSQL, as when the machine is lost."""
+        """Sends SIGKILL to Patroni and PostgreSQL to simulate the loss of the machine."""
         home = str(self.folder / self.name)
         postmaster = int((self.folder / self.name / "data/postmaster.pid").read_text().split()[0])
         for pid in (self.program.process.pid, *children(home), postmaster):
@@ -108,25 +114,25 @@ class Member:
 
 
 def children(word: str) -> list[int]:
-    """Processes with `word` in their command line."""
+    """Returns the ids of the processes whose command line contains `word`."""
     found = []
     for line in pathlib.Path("/proc").glob("[0-9]*/cmdline"):
         try:
             if word in line.read_text():
                 found.append(int(line.parent.name))
-        except OSError:  # It has just ended.
+        except OSError:  # The process has just exited.
             pass
     return found
 
 
 def named(role: str) -> list[str]:
-    """The addresses that DNS has for a role."""
+    """Returns the addresses that DNS resolves for a role."""
     question = ["dig", "+short", "+tries=1", "+time=2", "@127.0.0.1", "-p", "8600", f"{role}.{SCOPE}.service.consul"]
     return sorted(subprocess.run(question, stdout=subprocess.PIPE, text=True, check=False).stdout.split())
 
 
 def writes(address: str) -> str:
-    """Whether PostgreSQL takes writes at an address, in its own words."""
+    """Attempts a write to PostgreSQL at `address`. Returns "yes" on success, and otherwise the error message."""
     query = ["psql", "-h", address, "-U", "postgres", "-qAtXc", "CREATE TABLE t (n int); DROP TABLE t; SELECT 'yes'"]
     return subprocess.run(
         query, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False
@@ -134,7 +140,7 @@ def writes(address: str) -> str:
 
 
 def is_primary(report: Report, what: str, member: Member, seconds: int = IN_DNS) -> None:
-    """Once a member is primary, its name leads there and nowhere else."""
+    """Checks that the member becomes primary, is the only address of the primary's DNS name, and accepts writes."""
     report.check(f"{what}: {member.name} is primary", last_result(member.role, "primary", SOON), "primary")
     began = time.monotonic()
     found = last_result(lambda: named("primary"), [member.address], seconds)
@@ -143,7 +149,7 @@ def is_primary(report: Report, what: str, member: Member, seconds: int = IN_DNS)
 
 
 def run_scenario(report: Report, folder: pathlib.Path, python: str, stack: contextlib.ExitStack) -> None:
-    """Two members, a switchover and a loss."""
+    """Starts two members, performs a switchover, and then kills the primary."""
     first = Member("a", "127.0.0.11", folder, python, stack)
     is_primary(report, "start", first, SOON)
     second = Member("b", "127.0.0.12", folder, python, stack)

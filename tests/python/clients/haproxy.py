@@ -1,5 +1,8 @@
-"""Debian's HAProxy with server-template and resolvers against a server's DNS: SRV and A, over UDP with EDNS and over
-TCP, few instances and many; a failed instance is drained. Usage: haproxy.py ADDRESS HAPROXY."""
+"""Tests Debian's HAProxy, using server-template and resolvers, against weft's DNS.
+
+Covers SRV and A records, UDP with EDNS and TCP, few and many instances, and the draining of a failed instance.
+Usage: haproxy.py ADDRESS HAPROXY.
+"""
 
 import pathlib
 import socket
@@ -17,7 +20,11 @@ MANY = 60
 
 
 def configuration(folder):
-    """Backends: `srv` and `plain` (A with a port of its own) of three live instances, `udp` and `tcp` of many."""
+    """Returns the HAProxy configuration.
+
+    The backends `srv` (SRV records) and `plain` (A records with a fixed port) use three running instances. The
+    backends `udp` and `tcp` resolve a service with many instances over these transports.
+    """
     resolvers = "\n".join(
         f"""resolvers {name}
     nameserver weft {transport}{address}:8600
@@ -59,7 +66,7 @@ backend tcp
 
 
 def servers(backend):
-    """address:port → weight, of the servers that take traffic."""
+    """Returns the weight of each server that receives traffic, keyed by `address:port`."""
     with socket.socket(socket.AF_UNIX) as control:
         control.connect(str(folder / "stats"))
         control.sendall(f"show servers state {backend}\n".encode())
@@ -69,8 +76,8 @@ def servers(backend):
     lines = text.decode().splitlines()[1:]
     names = lines[0].lstrip("# ").split()
     rows = [dict(zip(names, line.split())) for line in lines[1:] if line]
-    # State 2 is running.  Of the administrative states 64 only says that the name came by SRV; any other is maintenance,
-    # which is how a record that is gone shows.
+    # Operational state 2 means running. Administrative state 64 only marks a name that came from an SRV record.
+    # Any other nonzero administrative state means maintenance, which HAProxy sets when a record disappears.
     up = [r for r in rows if r["srv_op_state"] == "2" and r["srv_admin_state"] in ("0", "64")]
     return {f"{r['srv_addr']}:{r['srv_port']}": int(r["srv_uweight"]) for r in up}
 
@@ -80,17 +87,17 @@ def addresses(backend):
 
 
 def place(number):
-    """Where the many instances are."""
+    """Returns the `address:port` of an instance of `hmany`."""
     return f"127.1.7.{number + 1}:{8000 + number}"
 
 
 def weight(number):
-    """HAProxy divides a record's weight by 256."""
+    """Returns an instance's SRV weight. It is a multiple of 256, because HAProxy divides it by 256."""
     return 256 * (1 + number % 5)
 
 
 def through(port):
-    """Who answers twelve requests in a row; a refused one is shown as the error."""
+    """Sends twelve requests and returns the distinct results: backend names, or the status of a failed request."""
     seen = set()
     for _ in range(12):
         try:
@@ -104,7 +111,7 @@ def expect(name, backend, wanted):
     report.check(name, last_result(lambda: addresses(backend), wanted), wanted)
 
 
-# Three live instances, the last on another port, checked by the agent over HTTP.
+# Three running instances with HTTP health checks. The last instance uses a different port.
 backends = [Backend(f"hweb-{n}", f"127.0.76.{n}", 9102 if n < 3 else 9103) for n in (1, 2, 3)]
 
 
@@ -167,7 +174,7 @@ with tempfile.TemporaryDirectory() as folder:
         expect("nothing is left", "srv", [])
         report.check("and the proxy says so", through(9201), ["503"])
 
-        # Many instances: more than 512 bytes by far, so EDNS or TCP has to carry them.
+        # With this many instances, the DNS response far exceeds 512 bytes and requires EDNS or TCP.
         removals = []
         for n in range(MANY):
             service = {

@@ -1,10 +1,12 @@
-"""Others' proxies, databases and `weft connect proxy` in the mesh.
+"""Tests third-party proxies, databases and `weft connect proxy` in the mesh.
 
     python3 -m tests.python.clients.mesh WEFT [PART...]
 
-Parts: standalone, consul, envoy, xds, xds-peers, databases, requests, smuggling, abuse, compare; none means all. Every part starts a
-cluster of its own, on 127.0.91.0/24 and 127.0.191.0/24. Consul and Envoy are taken from $PEERS (tools/setup-peers.sh mesh).
-One line per check; exit 1 when any fails."""
+Parts: standalone, consul, envoy, xds, xds-peers, xds-ca, databases, requests, smuggling, abuse, compare. The
+default is all parts. Each part starts its own cluster on 127.0.91.0/24 and 127.0.191.0/24. Consul and Envoy are
+taken from $PEERS (tools/setup-peers.sh mesh).
+Prints one line per check, and exits with 1 if any check fails.
+"""
 
 import os
 import sys

@@ -1,4 +1,4 @@
-"""Envoys that get their configuration over TLS, while the cluster's CA is replaced."""
+"""Tests the replacement of the cluster's CA with Envoys that fetch their configuration over TLS."""
 
 import asyncio
 import contextlib
@@ -13,7 +13,11 @@ REASON = "grpc.certificate_rejected"
 
 
 def replaced_ca(part):
-    """The Envoy of `pinned` has a copy of the old CA, and that of `follows` names the file that its agent keeps."""
+    """Replaces the CA while two Envoys are running.
+
+    The Envoy of `pinned` trusts a copy of the old CA. The Envoy of `follows` trusts the CA file that its agent
+    keeps up to date.
+    """
     settings = {"ports": {"grpc_tls": 8503}, "tls": {"grpc": {"verify_incoming": False}}}
     cluster = part.stack.enter_context(Cluster(part.folder, "dc1", ADDRESSES, **settings))
     cluster.start_all()
@@ -69,7 +73,7 @@ def replaced_ca(part):
         [True, False],
     )
 
-    # A server accepts Envoys at its peering port.
+    # A server accepts Envoy connections on its peering port, so it must also log a rejected certificate.
     with (
         contextlib.suppress(ssl.SSLCertVerificationError),
         socket.create_connection((server.address, 8503)) as connection,

@@ -1,4 +1,4 @@
-"""What the parts of `mesh.py` work with: a host with an agent, its services, and the programs beside them."""
+"""Shared fixtures for the parts of `mesh.py`: a host with an agent, its services, and helper programs."""
 
 import contextlib
 import http.client
@@ -14,24 +14,27 @@ from .backend import Backend
 PEERS = pathlib.Path(os.environ.get("PEERS", pathlib.Path.home() / ".cache/weft-peers"))
 CONSUL = str(PEERS / "consul/usr/bin/consul")
 ENVOY = str(PEERS / "envoy/envoy")
-# How a proxy refuses a TCP call: it accepts the connection, and closes it without a response.
+# The result of a TCP call that a proxy denies: the proxy accepts the connection and closes it without a response.
 CLOSED = "closed without a response"
 
 
 class Host(Api):
-    """A host with an agent of weft or Consul, as its operator sees it."""
+    """An operator's API client for a host that runs a weft or Consul agent."""
 
     def __init__(self, agent, token_of):
-        """`token_of`: returns the token of a service."""
+        """`token_of` is a function that returns a token for the given services."""
         super().__init__(agent.address, agent.api.token)
         self.binary, self.process, self.token_of = agent.executable, agent.process, token_of
 
     def flags(self, *services):
-        """The flags with which a command for these services reaches the agent."""
+        """Returns the CLI flags for connecting to the agent with a token for these services."""
         return [f"-http-addr={self.address}:8500", f"-token={self.token_of(*services)}"]
 
     def service(self, name, port=1, proxy_port=None, upstreams=None, **config):
-        """A service (`web` or `shop/web`) on this host and its proxy, `NAME-proxy`. `upstreams`: name or name@peer → local port."""
+        """Registers a service (`web` or `shop/web`) and, if `proxy_port` is set, its proxy `NAME-proxy`.
+
+        `upstreams` maps `name` or `name@peer` to a local port.
+        """
         own = Api(self.address, self.token_of(name))
         namespace, _, name = name.rpartition("/")
         register = "/agent/service/register" + (f"?ns={namespace}" if namespace else "")
@@ -41,7 +44,7 @@ class Host(Api):
         bound = []
         for called, at in (upstreams or {}).items():
             other, _, peer = called.partition("@")
-            # Consul 1.8.7 refuses the field, even if it is empty.
+            # Consul 1.8.7 rejects the field `DestinationPeer`, even if it is empty.
             of_peer = {"DestinationPeer": peer} if peer else {}
             bound.append({"DestinationName": other, "LocalBindAddress": self.address, "LocalBindPort": at} | of_peer)
         proxy = {
@@ -65,7 +68,7 @@ class Host(Api):
         )
 
     def intend(self, action, source, destination):
-        """The one intention of the pair from now on; no action: none."""
+        """Replaces the intention from `source` to `destination`. An empty `action` only deletes it."""
         for row in self.get("/connect/intentions") or []:
             if (row["SourceName"], row["DestinationName"]) == (source, destination):
                 self.send("DELETE", f"/connect/intentions/{row['ID']}")
@@ -74,12 +77,12 @@ class Host(Api):
             self.send("POST", "/connect/intentions", body)
 
     def carrier(self, proxy):
-        """Who carries it, as `weft proxy status` has it; None: nobody knows it."""
+        """Returns the program that runs the proxy, as shown by `weft proxy status`, or None for an unknown proxy."""
         rows = {row["ID"]: row["CarriedBy"] for row in self.get("/agent/connect/proxies")}
         return rows.get(proxy)
 
     def call(self, port):
-        """What answers at an upstream's port: the body, an error status, `CLOSED`, or the name of another error."""
+        """Sends a GET to an upstream's port. Returns the body, an error status, `CLOSED`, or an exception name."""
         with contextlib.closing(
             http.client.HTTPConnection(self.address, port, timeout=REQUEST_SECONDS_MAX)
         ) as connection:
@@ -94,7 +97,7 @@ class Host(Api):
 
 
 class Part:
-    """What every part works with."""
+    """The context of one test part: its report, temporary directory and running programs."""
 
     def __init__(self, name, weft):
         self.weft = weft
@@ -112,7 +115,10 @@ class Part:
         self.stack.close()
 
     def agent(self, binary, address, datacenter="dc1"):
-        """A client agent of weft in the production profile, or a development agent of Consul. All calls are allowed at first."""
+        """Starts a weft client agent in the production profile, or a Consul dev agent.
+
+        All calls are initially allowed.
+        """
         if binary == CONSUL:
             agent = Agent(self.folder, "consul", address, CONSUL)
             self.stack.callback(agent.kill)
@@ -139,7 +145,7 @@ class Part:
         self.report.soon(name, what, wanted)
 
     def allowed_and_denied(self, agent, source, destination, call, answer, refusal=CLOSED):
-        """An intention decides; what it allows works again when it is back."""
+        """Checks that a call succeeds, fails after a deny intention, and succeeds again after an allow intention."""
         self.soon(f"{source} calls {destination}", call, answer)
         agent.intend("deny", source, destination)
         self.soon("an intention denies it", call, refusal)

@@ -1,5 +1,7 @@
-"""Proxies that are not this agent's own: `weft connect proxy`, Consul's `connect proxy`, Envoy. Each is called by the
-built-in proxy and calls it."""
+"""Tests external proxies: `weft connect proxy`, `consul connect proxy` and Envoy.
+
+Each external proxy exchanges calls with the built-in proxy in both directions.
+"""
 
 import json
 
@@ -10,7 +12,7 @@ WEFT_AT, CONSUL_AT = "127.0.91.1", "127.0.91.2"
 
 
 def pair(agent, part, external):
-    """`near` with the built-in proxy and `far` with another one call each other."""
+    """Registers `near` and `far` as upstreams of each other. `external` is the proxy configuration of `far`."""
     part.backend("near", agent.address, 9001)
     part.backend("far", agent.address, 9002)
     agent.service("near", 9001, 21001, {"far": 9101})
@@ -23,7 +25,7 @@ def both_ways(part, agent):
 
 
 def standalone(part):
-    """`weft connect proxy` beside weft's agent, which leaves the port to it, and beside Consul's."""
+    """Tests `weft connect proxy` with a weft agent, which hands over the proxy's port, and with a Consul agent."""
     agent = part.agent(part.weft, WEFT_AT)
     pair(agent, part, {})
     part.soon("the agent carries a proxy", lambda: agent.carrier("far-proxy"), "")
@@ -37,7 +39,7 @@ def standalone(part):
     part.report.check("it ends well when asked to", proxy.process.wait(SOON), 0)
     part.soon("the agent carries it again", lambda: agent.carrier("far-proxy"), "")
     part.soon("and it works again", lambda: agent.call(9102), "near")
-    # Somebody who takes it and is never heard of again.
+    # Simulate a program that claims the proxy and never renews its claim.
     agent.put("/agent/connect/proxies/hold/far-proxy", {"Holder": "a program that died", "TTL": "2s"})
     part.report.check("a hold is in force when it is answered", agent.carrier("far-proxy"), "a program that died")
     part.soon("one that lapses is over", lambda: agent.carrier("far-proxy"), "")
@@ -56,7 +58,7 @@ def standalone(part):
 
 
 def described(part, agent):
-    """A proxy that flags describe, and that registers itself."""
+    """Tests a proxy that is configured by flags and registers itself."""
     part.backend("api", agent.address, 9003)
     at = agent.address
     arguments = [
@@ -78,7 +80,7 @@ def described(part, agent):
 
 
 def consul(part):
-    """Consul's own proxy, with weft as its control plane."""
+    """Tests Consul's proxy with weft as its control plane."""
     agent = part.agent(part.weft, WEFT_AT)
     pair(agent, part, {"builtin_proxy": False})
     part.soon("the agent leaves it to others", lambda: (agent.carrier("far-proxy") or "")[:15], "another program")
@@ -87,7 +89,7 @@ def consul(part):
 
 
 def envoy(part):
-    """Envoy without a control plane: files with certificates of weft's CA, and a rule of its own about callers."""
+    """Tests a statically configured Envoy that uses certificates from weft's CA and its own RBAC rule."""
     agent = part.agent(part.weft, WEFT_AT)
     pair(agent, part, {"builtin_proxy": False})
     part.soon("the agent leaves it to others", lambda: (agent.carrier("far-proxy") or "")[:15], "another program")
@@ -106,14 +108,14 @@ def envoy(part):
 
     part.soon("near calls far", lambda: agent.call(9101), "far")
     part.allowed_and_denied(agent, "far", "near", lambda: agent.call(9102), "near")
-    # A service that Envoy's rule does not name.
+    # Add a service that Envoy's RBAC rule does not allow.
     agent.service("other", 9003, 21003, {"far": 9103, "near": 9104})
     part.soon("other calls near", lambda: agent.call(9104), "near")
     part.report.check("but Envoy denies whom its rule does not name", agent.call(9103), CLOSED)
 
 
 def static(folder, address, domain):
-    """A bootstrap with what a sidecar does: far's public port, and near as its upstream."""
+    """Returns a static Envoy bootstrap for the sidecar of `far`, with a public listener and the upstream `near`."""
     name = lambda service: f"spiffe://{domain}/ns/default/dc/dc1/svc/{service}"
     place = lambda port: {"socket_address": {"address": address, "port_value": port}}
     file = lambda name: {"filename": str(folder / name)}

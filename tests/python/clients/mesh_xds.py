@@ -1,4 +1,4 @@
-"""Envoy as a sidecar that weft's agent configures, at either end of calls to weft's own proxy, and at both."""
+"""Tests Envoy as a sidecar configured by weft's agent over xDS: as the caller, as the callee, and as both."""
 
 import subprocess
 import urllib.error
@@ -12,7 +12,7 @@ ADDRESS = "127.0.91.9"
 
 
 def sidecar(part, agent, service, admin_port):
-    """The Envoy of a service (`web` or `shop/web`), started as Nomad and scripts for Consul do it."""
+    """Starts Envoy for a service (`web` or `shop/web`) in the same way as Nomad and scripts for Consul do."""
     namespace, _, name = service.rpartition("/")
     arguments = [
         "connect",
@@ -38,7 +38,7 @@ def sidecar(part, agent, service, admin_port):
 
 
 def status(port, path):
-    """The status of an answer; None: there is none."""
+    """Returns the HTTP status of a GET request, or None if there is no response."""
     try:
         with urllib.request.urlopen(f"http://{ADDRESS}:{port}{path}", timeout=5) as answer:
             return answer.status
@@ -49,7 +49,7 @@ def status(port, path):
 
 
 def rejected(agent):
-    """What the Envoys have refused."""
+    """Returns the details of each configuration that an Envoy has rejected."""
     problems = [problem for row in agent.get("/agent/connect/proxies") for problem in row["Problems"]]
     return [problem["Detail"] for problem in problems if problem["Reason"] == "envoy.rejected"]
 
@@ -71,7 +71,7 @@ def xds(part):
 
 
 def namespaces(part, agent):
-    """The same two services in a namespace call each other, and not those of `default`."""
+    """Checks that `near` in another namespace calls `far` in that namespace, and not in `default`."""
     agent.put("/namespace/staging", {})
     part.backend("staging/far", agent.address, 9006)
     agent.service("staging/far", 9006, 21006)
@@ -91,7 +91,7 @@ def namespaces(part, agent):
 
 
 def requests(part, agent):
-    """Services with HTTP: intentions for single requests, and a failover between services."""
+    """Tests HTTP services: per-request intentions, and failover to another service."""
     ports = {"shop": 9003, "stock": 9004, "spare": 9005}
     for name, port in ports.items():
         agent.put("/config", {"Kind": "service-defaults", "Name": name, "Protocol": "http"})
@@ -133,7 +133,7 @@ def requests(part, agent):
 
 
 def peers(part):
-    """Envoys of two peered clusters call each other through the clusters' mesh gateways."""
+    """Checks that Envoys in two peered clusters call each other through mesh gateways."""
     east, west = (
         part.agent(part.weft, address, name) for address, name in [("127.0.91.10", "east"), ("127.0.91.11", "west")]
     )

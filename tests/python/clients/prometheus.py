@@ -1,5 +1,9 @@
-"""Debian's Prometheus with consul_sd_configs against a server: it finds targets by tag, by the metadata of nodes and
-of services and by health, follows every change, and scrapes the server itself. Usage: prometheus.py ADDRESS PROMETHEUS."""
+"""Tests Debian's Prometheus with consul_sd_configs against a server.
+
+Prometheus must discover targets by tag, node metadata, service metadata and health. It must also follow every
+change and scrape the server itself.
+Usage: prometheus.py ADDRESS PROMETHEUS.
+"""
 
 import json
 import pathlib
@@ -16,7 +20,7 @@ report = Report("Prometheus")
 listen = f"{address}:9090"
 
 
-# (job, what consul_sd_configs asks for, relabelling)
+# Each entry has a job name, options for consul_sd_configs, and a relabeling rule.
 JOBS = [
     ("by-service", "services: [pweb]", ""),
     ("by-tag", "services: [pweb], tags: [azure]", ""),
@@ -42,7 +46,7 @@ def configuration():
             f"- job_name: {name}\n  scrape_interval: 1s\n"
             f"  consul_sd_configs: [{{server: '{address}:8500', refresh_interval: 1s{what}}}]{relabel}\n"
         )
-    # The server itself, found as the service every cluster has; its metrics are on the HTTP port.
+    # Discover the server through the built-in service `consul`, and scrape its metrics on the HTTP port.
     jobs.append(
         f"- job_name: weft\n  scrape_interval: 1s\n  metrics_path: /v1/agent/metrics\n  params: {{format: [prometheus]}}\n"
         f"  consul_sd_configs: [{{server: '{address}:8500', refresh_interval: 1s, services: [consul]}}]\n"
@@ -52,7 +56,7 @@ def configuration():
 
 
 def targets():
-    """job → addresses, of what Prometheus holds now."""
+    """Returns the addresses of the current Prometheus targets, keyed by job."""
     found = {name: [] for name, _, _ in JOBS}
     for target in json.loads(ask(f"http://{listen}/api/v1/targets"))["data"]["activeTargets"]:
         if target["labels"]["job"] in found:
@@ -61,7 +65,7 @@ def targets():
 
 
 def ready():
-    """Before it is, Prometheus answers 503."""
+    """Returns whether Prometheus is ready. It responds with 503 while it starts."""
     try:
         return ask(f"http://{listen}/-/ready") is not None
     except RuntimeError:
@@ -81,7 +85,7 @@ def query(expression):
 
 
 def expect(name, **wanted):
-    """Every job's targets; those not named here have none."""
+    """Checks the targets of every job. Jobs missing from `wanted` must have no targets."""
     wanted = {job: wanted.get(job.replace("-", "_"), []) for job, _, _ in JOBS}
     report.check(name, last_result(targets, wanted), wanted)
 
@@ -140,7 +144,7 @@ with tempfile.TemporaryDirectory() as folder:
             "and its metrics are kept", last_result(lambda: query('weft_raft_is_leader{job="weft"}'), ["1"]), ["1"]
         )
 
-        # One phase, four changes: a new instance, one that fails, one with other tags, none left on r7 but the new one.
+        # Add an instance and make another instance critical.
         remove_three = register(weft, "prom-3", "127.0.75.3", web(3, ["azure"], "2"), {"rack": "r7"})
         register(weft, "prom-2", "127.0.75.2", web(2, ["green"], "2"), status="critical")
         expect(

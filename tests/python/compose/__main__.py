@@ -1,13 +1,15 @@
-"""Checks that labels change nothing in a Compose application but the calls that they deny. Needs root.
+"""Checks that weft's labels change nothing in a Compose application except for the calls they deny. Needs root.
 
     DOCKER_BIN=$(tools/setup-docker.sh) python3 -B -m tests.python.compose WEFT [NAME | FILE.yml]...
 
-NAME is a file in files/ without its ending, or a function of scenarios.py; the default is all of them. Each file runs without weft, with
-the labels of FILE.labels.yml, and once more after weft is removed. With `-` for WEFT, a file runs twice without labels, which shows
-whether its results can be compared at all. WEFT_COMPOSE_LOGS names a folder that keeps the logs, all results and all differences.
+NAME is a file in files/ without its extension, or a function in scenarios.py. The default is all of them. Each
+file is tested without weft, then with the labels in FILE.labels.yml, and again after weft is removed. If WEFT is
+`-`, a file runs twice without labels, which shows whether its results are reproducible. Set WEFT_COMPOSE_LOGS to
+a directory to keep the logs, results and differences.
 
-Services use the image `stub`, which has sh, bash, sleep and stub.py. The test reads a server's ports from `stub serve ...` in its command.
-A service without a command only calls; one with any other command is a job, and has to end. The host's ports 53, 7001 and 7002 are taken.
+Services use the image `stub`, which contains sh, bash, sleep and stub.py. The test reads a server's ports from
+`stub serve ...` in its command. A service without a command is only a client. A service with any other command
+is a job and must exit. The host's ports 53, 7001 and 7002 are in use by the test.
 """
 
 import collections
@@ -39,7 +41,7 @@ def compare_file(host, report, file):
         matrix = CallMatrix(host, project)
         plain = matrix.probe()
     (host.folder / "plain.txt").write_text("".join(sorted(f"{key}: {result}\n" for key, result in plain.items())))
-    # Two runs of a file in which nothing works would be equal too.
+    # Check that the baseline works, because two runs in which every call fails would also be equal.
     listeners = {(one.name, *listener) for one in matrix.containers.values() for listener in one.listeners}
     answers = {
         (result["container"], call.kind, result["port"]) for call, result in plain.items() if isinstance(result, dict)
@@ -63,7 +65,7 @@ def compare(host, report, phase, results, wanted):
     for key in sorted(results.keys() | wanted.keys(), key=str):
         got, accepted = results.get(key, MISSING), wanted.get(key, [MISSING])
         if got not in accepted:
-            # One fault shows in hundreds of calls, so only one of each kind is printed.
+            # A single fault affects hundreds of calls, so group the differences and print one per group.
             kind = (key.kind, key.address.version) if isinstance(key, ProbeCall) else None
             outcomes = [one if isinstance(one, str) else None for one in (got, accepted[0])]
             groups[kind, *outcomes].append(f"{key}: got {got}, wanted {' or '.join(map(str, accepted))}")

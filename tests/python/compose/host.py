@@ -1,4 +1,4 @@
-"""A Docker host with weft in containers, and a machine outside it. Both exist only in the namespaces of the test."""
+"""A Docker host that runs weft in containers, and an external machine. Both exist only in the test's namespaces."""
 
 import contextlib
 import json
@@ -14,7 +14,7 @@ HERE = pathlib.Path(__file__).resolve().parent
 ROOT = HERE.parents[2]
 STUB = HERE / "stub.py"
 HOST_ADDRESS = "192.0.2.1"
-# The host and the machine outside both have these.
+# Listeners that run on both the host and the external machine.
 MACHINE_LISTENERS = ["tcp:7001", "greet:7002", "udp:53"]
 OUTSIDE = ["ip", "netns", "exec", "outside"]
 WEFT_COMPOSE = ["docker", "compose", "-p", "weft", "-f", ROOT / "deploy/compose/weft.yml"]
@@ -30,7 +30,7 @@ def run(*command, stdin="", check=True):
 
 class ComposeHost:
     def __init__(self, folder, weft):
-        """`weft`: the program, or None to leave out all steps that need it."""
+        """`weft` is the path of the binary, or None to skip all steps that need it."""
         self.folder, self.weft, self.api = folder, weft, Api("127.0.0.1")
         os.environ["PATH"] = f"{os.environ['DOCKER_BIN']}:/usr/bin:/usr/sbin:{os.environ['PATH']}"
         for name in ("DOCKER_HOST", "DOCKER_CONTEXT", "WEFT_IMAGE", "WEFT_CONFIG_DIR"):
@@ -60,7 +60,7 @@ class ComposeHost:
     def start_docker(self, settings):
         pathlib.Path("/etc/docker/daemon.json").write_text(json.dumps(settings))
         self.shell("docker_start docker.log")
-        # With userns-remap, Docker has another store of images.
+        # Docker uses a separate image store with userns-remap, so the images may be missing after a restart.
         if not run("docker", "images", "--quiet", "stub"):
             self.build_images()
 
@@ -85,7 +85,7 @@ class ComposeHost:
             STUB,
         )
         if self.weft:
-            # The other programs of the image are not needed, and take seconds to copy.
+            # Replace the image's other programs with `true`: they are not needed and take seconds to copy.
             self.shell(
                 """
                 mkdir -p built

@@ -1,4 +1,7 @@
-"""Every caller tries every name, address and port. Results name containers and networks, because addresses change between runs."""
+"""Probes every name, address and port from every caller.
+
+Results identify addresses by container and network, because the addresses change between runs.
+"""
 
 import collections
 import concurrent.futures
@@ -9,7 +12,7 @@ from .host import HOST_ADDRESS, MACHINE_LISTENERS, OUTSIDE, STUB, run
 from .project import listeners_in, mount_namespace, transport
 from .stub import DNS_NAMES, OUTSIDE_ADDRESS
 
-# Tried everywhere. Nothing listens at this port.
+# Probed on every target. Nothing listens on port 7999.
 COMMON_PORTS = {("tcp", 7999), ("udp", 7999), ("ping", 0)}
 MACHINE_PORTS = listeners_in(" ".join(MACHINE_LISTENERS)) | COMMON_PORTS
 SEPARATED = "no connection"
@@ -25,7 +28,11 @@ class NamedAddress(NamedTuple):
 
 
 class ProbeTarget(NamedTuple):
-    """`title` stands for `host` in results, and is empty for an address. `published` is the container and its port behind the host's."""
+    """A name or address to probe.
+
+    `title` replaces `host` in results, and is empty for a plain address. For a published port, `published` holds
+    the container and the port to which the host forwards.
+    """
 
     title: str
     host: str
@@ -34,7 +41,7 @@ class ProbeTarget(NamedTuple):
 
 
 class ProbeCall(NamedTuple):
-    """`target` and `port` are where the call should arrive, also if `address` is the host's and the port is published."""
+    """A single call. `target` and `port` are its final destination, even if it goes through a published port."""
 
     caller: str
     name: str
@@ -74,7 +81,7 @@ class CallMatrix:
                 ):
                     self.addresses[endpoint[own]] = NamedAddress(one.name, network, version)
                     self.addresses[endpoint[gateway]] = NamedAddress("host", network, version)
-        # The endpoints of an internal network have no gateway, but the host has an address there.
+        # Endpoints of an internal network have no gateway, so read the host's address from the network itself.
         for network in json.loads(
             run("docker", "network", "inspect", "bridge", *{name for one in self.running for name in one.networks})
         ):
@@ -85,7 +92,7 @@ class CallMatrix:
         self.addresses.pop("", None)
 
     def probe(self):
-        """The results by `ProbeCall`, and those of look-ups and states by a description."""
+        """Runs all probes. Call results are keyed by `ProbeCall`; lookups and container states by a description."""
         direct = [
             ProbeTarget("", address, ports_of(self.containers[one.owner]))
             for address, one in self.addresses.items()
@@ -164,7 +171,8 @@ class CallMatrix:
             }
         if result in ("timeout", "unreachable", "refused") and self.is_separated(call):
             return SEPARATED
-        # Docker's proxy accepts first. How it ends a call that it cannot forward depends on whether the request has arrived.
+        # Docker's proxy accepts a connection to a published port before forwarding it. If forwarding fails, the
+        # proxy closes or resets the connection depending on timing, so treat both alike.
         return "closed" if result == "reset" and call.target != call.address.owner else result
 
     def is_separated(self, call):

@@ -1,13 +1,13 @@
-"""What labels may change in the result of a call. Everything else has to stay as it is under Docker alone."""
+"""Defines how labels may change the result of a call. All other results must be the same as without weft."""
 
 from .matrix import SEPARATED, ProbeCall
 from .project import transport
 
 
 def accepted_results(containers, call, plain):
-    """The results that are right with labels, for a call that has the result `plain` without them."""
+    """Returns the acceptable results with labels for a call whose result without labels is `plain`."""
     if plain == "Temporary failure in name resolution" and ".consul " in call and containers[call.split()[0]].in_mesh:
-        # An internal network has no upstream resolver, but the agent answers for its domain.
+        # An internal network has no upstream resolver, but the agent still resolves `.consul` names.
         return ["Name or service not known"]
     if not isinstance(call, ProbeCall) or call.kind == "ping" or plain in (SEPARATED, "no answer"):
         return [plain]
@@ -24,7 +24,7 @@ def accepted_results(containers, call, plain):
     if call.target != call.address.owner:
         if is_open or not answered:
             return [plain]
-        # A call through a published port loses its caller's identity, so an allowed one may fail too.
+        # A call through a published port loses the caller's identity, so even an allowed call may fail.
         return ["no answer", "refused", "closed", *([plain] if allowed else [])]
     if call.kind == "udp":
         return [plain] if allowed or is_open else ["no answer"]
@@ -32,7 +32,7 @@ def accepted_results(containers, call, plain):
         return [plain] if is_open else ["refused"]
     is_http = target.labels.get("weft.protocol", "tcp") != "tcp" and call.port == service_port(target)
     if not allowed:
-        # Where nothing listens, either reason for the failure may come first.
+        # A denied call to a closed port may fail because of either the denial or the closed port.
         return ["HTTP 403" if is_http else "reset", *([] if answered else [plain])]
     return [plain | {"peer": plain["local"]}] if is_http and answered else [plain]
 

@@ -1,4 +1,4 @@
-"""A running Compose project, as Docker describes it."""
+"""Starts Compose projects and inspects their containers."""
 
 import json
 import os
@@ -9,7 +9,7 @@ from ..harness import until
 from .host import run
 
 LISTENER = re.compile(r"\b(tcp|greet|http|udp):(?:[\d.]+:)?(\d+)\b")
-# The test waits for the first result of a health check with at most this interval.
+# The test waits for the first result of a health check only if its interval is at most this long.
 CHECK_INTERVAL_NANOSECONDS_MAX = 10 * 10**9
 
 
@@ -47,7 +47,7 @@ class ComposeContainer:
         }
         self.exposed = set(ports)
         self.published = {port: bindings for port, bindings in ports.items() if bindings}
-        # The container that owns its network namespace, and all containers in that namespace.
+        # `owner` is the container that owns the network namespace. `group` lists all containers that share it.
         self.owner, self.group = self, [self]
 
     @property
@@ -73,7 +73,7 @@ class ComposeContainer:
 
 
 class ComposeProject:
-    """As a context manager, it is removed at the end of the block."""
+    """A Compose project. When used as a context manager, the project is removed on exit."""
 
     def __init__(self, *files, name=None):
         self.name = name or re.sub("[^a-z0-9]+", "-", files[0].stem.lower())
@@ -101,7 +101,7 @@ class ComposeProject:
         return {one.name: one for one in found.values()}
 
     def wait_ready(self, host):
-        """Waits until servers listen, jobs have ended and labelled containers are captured. It calls none of them."""
+        """Waits until servers listen, jobs have exited and labelled containers are captured. Sends no traffic."""
         until(lambda: [name for name, one in self.containers().items() if not one.is_ready()], [])
         until(lambda: run("ip", "-6", "-oneline", "address", "show", "tentative", "scope", "link"), "")
         host.wait_captured(

@@ -1,4 +1,7 @@
-"""Starts, restarts and removal, which a matrix of running containers does not show. The services are in scenarios.yml."""
+"""Scenarios for startup, restarts and removal, which the call matrix does not cover.
+
+The services are defined in scenarios.yml.
+"""
 
 import contextlib
 import json
@@ -10,9 +13,10 @@ from .project import ComposeProject, mount_namespace
 from .stub import OUTSIDE_ADDRESS
 
 FILE = HERE / "scenarios.yml"
-# Longer than the minute for which the agent may go on with what it last knew from Docker.
+# Longer than the minute during which the agent may keep using stale state from Docker.
 AFTER_RESTART_SECONDS = 70
-# The gate outlives the helper for this long, so that no container starts open while Docker or weft restarts.
+# The gate stays in effect for this long after the capture helper exits, so that no container starts unprotected
+# while Docker or weft restarts.
 GATE_LEASE_SECONDS = 30
 
 
@@ -34,7 +38,7 @@ def docker_with(host, settings):
 
 
 def responder(project, output):
-    """The container that has answered, or else the failure."""
+    """Returns the name of the container that responded, or else the error text."""
     names = (
         name
         for name, one in project.containers().items()
@@ -91,14 +95,18 @@ def first_calls(host, report):
             container = f"app-{target}-1"
             for name in (target, address_of(project, container)):
                 for kind in ("tcp", "udp"):
-                    # bash calls within milliseconds; Python would give weft time to capture the container.
+                    # Use bash, which connects within milliseconds. Python starts so slowly that weft would
+                    # capture the container first.
                     script = f"exec 3<>/dev/{kind}/{name}/5432 && echo probe >&3 && timeout 30 head -c 40 <&3"
                     output = project.compose("run", "--rm", caller, "bash", "-c", f"exec 2>&1; {script}", check=False)
                     report.check(f"{caller} starts with {kind} to {name}", responder(project, output), container)
 
 
 def shared_source_ports(host, report):
-    # The kernel uses a source port once for each destination, and the proxy's connections have the container's address.
+    # Checks that connections with the same source port do not collide.
+    #
+    # The kernel can reuse a source port for each destination, and the proxy also connects from the container's
+    # address.
     script = f"""
         for port in 7001 7002; do for _ in {{1..100}}; do
             exec {{socket}}<>/dev/tcp/{OUTSIDE_ADDRESS}/$port && sockets+=($socket)
@@ -195,7 +203,7 @@ def removal_by_down(host, report):
         lease_end = time.monotonic() + GATE_LEASE_SECONDS
         project.compose("down")
         with ComposeProject(FILE, name="later") as later:
-            # More containers than before, so that old and new addresses are in use.
+            # Start more containers than before, so that both reused and new addresses are tested.
             later.start("--scale=plain=4", "plain", "published")
             later.wait_ready(host)
             time.sleep(max(0, lease_end - time.monotonic()))

@@ -1,13 +1,14 @@
 #!/usr/bin/python3 -S
-"""The only program of the image `stub`: every server and client of the Compose test.
+"""Implements every server and client of the Compose test. It runs in the image `stub`.
 
-    stub serve [KIND:[ADDRESS:]PORT...]    listens until it is stopped; without an address, at all of IPv4 and IPv6
-    stub call KIND HOST PORT               one attempt; prints the result, and fails unless that is an answer
-    stub wait HOST PORT                    connects until that succeeds, and prints the result of each attempt
-    stub probe                             makes the look-ups and calls of its input, and prints their results, both in JSON
+    stub serve [KIND:[ADDRESS:]PORT...]    listens until stopped; by default on all IPv4 and IPv6 addresses
+    stub call KIND HOST PORT               makes one call and prints the result; fails without a response
+    stub wait HOST PORT                    retries until it connects, and prints the result of each attempt
+    stub probe                             reads lookups and calls as JSON, and prints their results as JSON
 
-KIND is tcp, greet (TCP in which the server sends first), http or udp; for a call also ping. udp:53 is a DNS server too, which has only
-the names in DNS_NAMES. An answer identifies its container by $STUB_NAME or the mount namespace, because containers can share a hostname.
+KIND is tcp, greet (TCP in which the server sends first), http or udp. `call` also supports ping. udp:53 is also
+a DNS server, which resolves only DNS_NAMES. A response identifies its container by $STUB_NAME or by the mount
+namespace, because containers can share a hostname.
 """
 
 import asyncio
@@ -24,15 +25,16 @@ import sys
 import time
 
 OUTSIDE_NAME, OUTSIDE_ADDRESS = "outside.test", "192.0.2.2"
-# The second is in the agent's domain, as the names of a project's own Consul are.
+# The second name is in the agent's domain, to simulate a project that runs its own Consul.
 DNS_NAMES = (OUTSIDE_NAME, "outside.service.consul")
 REQUEST = b"probe\n"
 FAMILIES = {"IPv4": socket.AF_INET, "IPv6": socket.AF_INET6}
 IP_PKTINFO = 8
-# Dropped packets show only as silence. It counts from the last result of any call, so that a slow machine gets more time.
+# A call counts as dropped after this long without a response. The timer restarts whenever any call makes
+# progress, so that a slow machine gets more time.
 SILENCE_SECONDS = 4
 ANSWER_SECONDS = 30
-# All calls in the same instant would overflow the receive buffers of UDP.
+# Delay between calls. Starting all calls at once would overflow the UDP receive buffers.
 CALL_INTERVAL_SECONDS = 0.004
 ERRORS = {
     errno.ECONNREFUSED: "refused",
@@ -71,7 +73,7 @@ async def answer_stream(kind, reader, writer):
 def answer_datagram(sock):
     request, control, _, peer = sock.recvmsg(2048, 256)
     level, option, info = control[0]
-    # The answer must come from the address that was called, by whichever interface the routes choose.
+    # Reply from the address that was called, but let the routing table choose the interface.
     local = info[8:12] if sock.family == socket.AF_INET else info[:16]
     source = bytes(4) + local + bytes(4) if sock.family == socket.AF_INET else local + bytes(4)
     body = (
@@ -95,7 +97,7 @@ def answer_dns(query):
 async def serve(*listeners):
     for listener in listeners:
         kind, *addresses, port = listener.split(":")
-        # IPv4 comes last, because the test waits for that socket.
+        # Bind IPv4 last, because the test treats that socket as the sign of readiness.
         for address in addresses or ["::", "0.0.0.0"]:
             if kind != "udp":
                 await asyncio.start_server(functools.partial(answer_stream, kind), address, int(port), backlog=1024)
@@ -112,7 +114,7 @@ async def serve(*listeners):
 
 
 class StubClient:
-    """Makes each call once. A result is an answer as a dictionary, "pong", or the failure as a text."""
+    """Makes calls without retries. A result is a response dictionary, "pong", or an error string."""
 
     def __init__(self, silence_seconds):
         self.loop = asyncio.get_running_loop()
@@ -149,7 +151,8 @@ class StubClient:
                     return parse(await self.unless_silent(self.loop.sock_recv(sock, 2048)))
                 return await self.exchange(sock, kind, f"[{name}]:{port}" if ":" in name else f"{name}:{port}")
         except OSError as error:
-            # The kernel limits the rate of ICMP errors, so only some callers get theirs.
+            # The kernel rate-limits ICMP errors, so only some callers receive one. Treat errors and timeouts
+            # alike.
             if kind in ("udp", "ping"):
                 return "no answer"
             return "timeout" if isinstance(error, TimeoutError) else ERRORS.get(error.errno, str(error))
@@ -190,7 +193,7 @@ def parse(received):
 
 
 async def probe():
-    """The input is a list of [name or address, [[kind, port], ...]]. The output has the look-ups and the calls of each."""
+    """Reads a list of [name or address, [[kind, port], ...]], and prints the lookup and call results per entry."""
     client, targets = StubClient(SILENCE_SECONDS), json.load(sys.stdin)
 
     async def look_up(name):
@@ -231,7 +234,7 @@ async def wait(name, port):
 
 
 if __name__ == "__main__":
-    # The first process of a container ignores signals that have no handler.
+    # As PID 1 of a container, this process would ignore SIGTERM without a handler.
     signal.signal(signal.SIGTERM, lambda *_: os._exit(0))
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     sys.exit(asyncio.run({"serve": serve, "call": call, "wait": wait, "probe": probe}[sys.argv[1]](*sys.argv[2:])))

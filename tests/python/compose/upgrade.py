@@ -1,4 +1,4 @@
-"""Upgrades weft under a running Compose project, one container at a time. Needs root.
+"""Upgrades weft one container at a time while a Compose project is running. Needs root.
 
 DOCKER_BIN=$(tools/setup-docker.sh) python3 -B -m tests.python.compose.upgrade WEFT OLD-WEFT OLD-COMMIT
 """

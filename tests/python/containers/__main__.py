@@ -1,9 +1,10 @@
-"""Containers in a closed mesh, on a real Docker daemon. Needs root.
+"""Tests containers in a default-deny mesh on a real Docker daemon. Needs root.
 
     python3 -B -m tests.python.containers WEFT [journey | figures]
 
-One line per check; exit 1 when any fails. `journey` ends after the allowed and denied calls. `figures` measures in place of
-the checks."""
+Prints one line per check, and exits with 1 if any check fails. `journey` tests only the allowed and denied
+calls. `figures` takes measurements instead of running the checks.
+"""
 
 import contextlib
 import os
@@ -28,15 +29,16 @@ from .figures import measure
 from .host import SERVER, DockerHost, packets
 
 REFUSED = "Connection refused"
-# What redis-cli prints when a proxy accepts its connection and closes it. The reset can arrive before it has checked the result of connect.
+# Possible outputs of redis-cli when a proxy accepts the connection and then closes it. The reset can arrive
+# before redis-cli has checked the result of connect.
 CLOSED = (
     "Error: Connection reset by peer",
     "Error: Server closed the connection",
     "Could not connect to Redis at db:6379: Connection reset by peer",
 )
-# Exit codes of curl: the connection is rejected, or its packets are dropped.
+# Exit codes of curl for a rejected connection and for dropped packets.
 CURL_REJECTED, CURL_TIMED_OUT = 7, 28
-# Calls by name all the time, beside one connection to db that has to last.
+# Calls `backend` by name in a loop, and uses one long-lived connection to db that must not break.
 CALLER = """
 import os, socket, time, urllib.request
 db, calls = socket.create_connection(("db", 6379), 20), 0
@@ -62,7 +64,7 @@ while True:
             print("got in", flush=True)
     time.sleep(0.001)
 """
-# Prints the result of a connect.
+# Prints the result of one connection attempt.
 CONNECTER = "import os, socket, sys; print(os.strerror(socket.socket().connect_ex((sys.argv[1], int(sys.argv[2])))))"
 ECHO = """
 import socket
@@ -71,7 +73,7 @@ port.bind(("", 8125))
 while True:
     port.sendto(*port.recvfrom(99))
 """
-# Always from the same port, so that all datagrams belong to one flow.
+# Sends one datagram from a fixed source port, so that all runs belong to the same flow.
 SENDER = """
 import socket
 port = socket.socket(type=socket.SOCK_DGRAM)
@@ -235,7 +237,7 @@ class Checks(TextChecks):
             lambda: host.status("early-1"),
             "captured",
         )
-        # The moment before the capture lasts as long as the agent does not act.
+        # Suspend the agent to extend the window between a container's start and its capture.
         with host.agent_stopped():
             host.docker("restart", "early-1")
             host.run(
@@ -400,11 +402,11 @@ class Checks(TextChecks):
         host.docker("rm", "-f", "cache")
 
     def answers(self, name, caller, target, project):
-        """Whether the container `caller` reaches the store of `project` under the name `target`."""
+        """Checks that the container `caller` reaches the store of `project` under the name `target`."""
         self.soon(name, lambda: self.host.curl(caller, target), f"{project}:80")
 
     def project_rights(self):
-        """Runs with the join token, which has `job` and `live/front`."""
+        """Tests projects with only the join token's permissions, which cover `job` and `live/front`."""
         host = self.host
         host.run_in_project("one", "job")
         host.allow("job", "ledger")
@@ -422,7 +424,7 @@ class Checks(TextChecks):
         host.docker("rm", "-f", "one-job", "live-job")
 
     def projects(self):
-        """All are in one network, so Docker knows both stores by one name."""
+        """Tests isolation between projects. They share a network, so Docker resolves `store` to both stores."""
         host = self.host
         host.run_in_project("live", "store", "allow=front")
         host.run_in_project("test", "front")
@@ -513,7 +515,7 @@ class Checks(TextChecks):
             ("wrong-port", "captured: nothing listens at its port 7000"),
         ]:
             self.soon(f"the container {name}", lambda name=name: host.status(name), finding)
-            # By address, so that a timeout is not that of a name lookup.
+            # Connect by address, so that a timeout cannot come from a name lookup.
             got = host.inside("outside", "curl", "-sm1", "-w%{num_connects} %{exitcode}", f"{host.address(name)}:6379")
             self.report.check(
                 f"{name} lets nobody in", got in (f"0 {CURL_REJECTED}", f"0 {CURL_TIMED_OUT}") or got, True

@@ -1,4 +1,4 @@
-"""Measures how soon a healthy container is in DNS, and what an idle container of the mesh costs."""
+"""Measures how soon a healthy container appears in DNS, and how much memory an idle mesh container costs."""
 
 import pathlib
 import re
@@ -23,7 +23,7 @@ def is_in_dns(address):
 
 
 def dns_delays(host):
-    """Milliseconds from the engine's event to the first answer."""
+    """Yields the milliseconds from Docker's health event to the first DNS answer, once per container start."""
     filters = ["--filter=event=health_status", "--format={{.TimeNano}}"]
     with subprocess.Popen(["docker", "events", *filters], stdout=subprocess.PIPE, text=True) as events:
         for _ in range(STARTS):
@@ -43,7 +43,7 @@ def dns_delays(host):
 
 
 def memory_kib(host):
-    """Anonymous memory of agent, proxy and helper."""
+    """Returns the anonymous memory of the agent, the proxy and the capture helper, in KiB."""
     time.sleep(35)
     pids = [host.agent.process.pid, *host.pids("proxy", "run"), *host.pids("capture")]
     return [int(re.search(r"RssAnon:\s*(\d+)", pathlib.Path(f"/proc/{pid}/status").read_text())[1]) for pid in pids]

@@ -1,4 +1,4 @@
-"""A Docker host in a closed cluster, beside a machine without containers."""
+"""A default-deny cluster with a Docker host and a machine without containers."""
 
 import contextlib
 import json
@@ -16,7 +16,8 @@ from ..harness.cluster import write_secret
 ROOT = pathlib.Path(__file__).resolve().parents[3]
 ADDRESSES = {"s1": "10.77.0.1", "host": "10.77.0.2", "vm": "10.77.0.3"}
 SERVICES = ["web", "api", "db", "cache", "early", "plain", "job", "live/front", "test/front", "my--shop/front"]
-# Answers with its version. It ends two seconds after SIGTERM, so that no request is on its way.
+# An HTTP server that responds with its version and port. It exits two seconds after SIGTERM, so that in-flight
+# requests can finish.
 SERVER = """
 import http.server, signal, sys, threading, time
 class Version(http.server.BaseHTTPRequestHandler):
@@ -100,7 +101,7 @@ class DockerHost:
         return (done.stdout + done.stderr).strip()
 
     def run(self, name, labels, *arguments, network="shop"):
-        """Starts a container. `labels`: words without their prefix `weft.`."""
+        """Starts a container. `labels` is a space-separated list of labels without the prefix `weft.`."""
         self.docker(
             "run",
             "--detach",
@@ -127,7 +128,7 @@ class DockerHost:
         )
 
     def run_in_project(self, project, service, labels=""):
-        """Starts `PROJECT-SERVICE` as Compose would. It answers with the name of its project."""
+        """Starts the container `PROJECT-SERVICE` as Compose would. It responds with the name of its project."""
         self.run(
             f"{project}-{service}",
             f"mesh=true {labels}",
@@ -177,7 +178,7 @@ class DockerHost:
         )
 
     def status(self, name):
-        """State and problems of a container, as one text."""
+        """Returns the state and problems of a container as one string, or None if the agent does not list it."""
         containers = (self.agent.api.try_get("/agent/containers") or {}).get("Containers", [])
         return next(
             (": ".join([one["State"], *one["Problems"]]) for one in containers if one["Name"] == name),
@@ -194,13 +195,13 @@ class DockerHost:
         self.agent.wait_ready()
 
     def upgrade_agent(self):
-        """Another file makes the agent replace the proxy process."""
+        """Restarts the agent from a new copy of the binary, which makes it replace the proxy process."""
         shutil.copy((self.folder / "weft").resolve(), self.folder / "weft.new")
         (self.folder / "weft.new").replace(self.folder / "weft")
         self.restart_agent()
 
     def pids(self, *words):
-        """The processes of weft with these first arguments. The test sees only its own."""
+        """Returns the ids of the processes whose arguments start with `words`, within the test's PID namespace."""
         found = []
         for file in pathlib.Path("/proc").glob("[0-9]*/cmdline"):
             with contextlib.suppress(OSError):
@@ -227,7 +228,7 @@ class DockerHost:
 
 @contextlib.contextmanager
 def packets():
-    """Yields the IP packets of all interfaces of the host, but those to 127.0.0.0/8."""
+    """Yields a list that collects the IP packets on all of the host's interfaces, except those to 127.0.0.0/8."""
     seen, done = [], threading.Event()
     with socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM, socket.htons(3)) as wire:
         wire.settimeout(0.2)

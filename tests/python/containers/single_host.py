@@ -1,8 +1,11 @@
-"""deploy/compose on a Docker host with `userns-remap` and `live-restore`: weft writes a project's labels, serves it by HTTPS, and is removed.
+"""Tests deploy/compose on a Docker host with `userns-remap` and `live-restore`.
+
+weft generates a project's labels, serves the project over HTTPS, and is then removed.
 
     python3 -m tests.python.containers.single_host WEFT
 
-Needs root, Docker with Compose, and Debian's pebble."""
+Needs root, Docker with Compose, and Debian's pebble.
+"""
 
 import json
 import os
@@ -16,7 +19,8 @@ import tempfile
 from ..harness import Program, Report, in_own_network, last_result, print_logs, until
 from .host import ROOT, SERVER
 
-# An address of the host at which the agent does not listen, and its name in the agent's DNS, where pebble finds it.
+# A host address on which the agent does not listen, and a name for it that pebble resolves through the agent's
+# DNS.
 ADDRESS, HOSTNAME = "10.77.0.2", "www.service.consul"
 SETTINGS = {
     "docker": {
@@ -38,7 +42,7 @@ PEBBLE = {
 SHOP = {
     "web": {"image": "python", "command": ["python3", "-c", SERVER, "web", "8000"], "ports": ["8080:8000"]},
     "db": {"image": "redis", "expose": ["53/udp"]},
-    # It makes one call, which stays open.
+    # The worker opens a single long-lived connection.
     "worker": {"image": "python", "command": "sh -c 'until redis-cli -h db blpop jobs 0; do :; done'"},
     "migrate": {"image": "python", "command": "sh -c 'until redis-cli -h db ping; do :; done'"},
 }
@@ -62,7 +66,7 @@ def run(commands, check=True):
 
 
 def expect(name, commands, text):
-    """Repeats the commands until they print the text."""
+    """Repeats the commands until their output contains `text`, and reports the result."""
     output = last_result(lambda: run(commands, check=False), lambda output: text in output)
     REPORT.check(name, text if text in output else output, text)
 

@@ -1,9 +1,10 @@
-"""Seeded conversations run directly, through sidecars on two agents and on one, and through an API gateway.
+"""Runs seeded conversations directly, through sidecars on one or two agents, and through an API gateway.
 
     python3 -m tests.python.conversations WEFT [--seed 7] [--count 1] [--protocol grpc] [--part random]
 
-Clients and servers must observe the same on every path, apart from the list in `differences.py`, and weft's metrics must
-count what the clients have observed. Needs nft. Exit 1 when anything differs."""
+Clients and servers must observe the same behavior on every path, except as listed in `differences.py`. weft's
+metrics must match what the clients observed. Needs nft. Exits with 1 if anything differs.
+"""
 
 import argparse
 import asyncio
@@ -33,9 +34,9 @@ def parse_arguments():
 
 def main():
     arguments = parse_arguments()
-    # gRPC would log each start of another program.
+    # With fork support, gRPC would log a message whenever a subprocess starts.
     os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"
-    # Libraries cannot be installed from the test's own network, and the other modules need them.
+    # Install the libraries before entering the isolated network, and before importing the modules that need them.
     for name, package in LIBRARIES.items():
         library(name, package)
     in_own_network()

@@ -13,12 +13,12 @@ from .protocols.tcp import cancel
 from .runner import STALLED, run_scenario
 from .script import PEER, describe
 
-# Each stall takes a whole timeout, so a protocol's part ends after this many scenarios with one.
+# Each stall costs a full timeout, so a part skips a protocol's remaining scenarios after this many stalls.
 STALLS_MAX = 2
 
 
 async def compare_all(cluster, arguments):
-    """Returns the number of failures."""
+    """Runs the selected parts and returns the number of failures."""
     routes = [route for route in ROUTES if route.protocol in arguments.protocol]
     servers = [route.serve() for route in routes]
     comparison = PathComparison(MetricsReader(cluster.agents.values()), arguments.part)
@@ -38,7 +38,7 @@ async def compare_all(cluster, arguments):
 
 
 def when_all_wait(count, action):
-    """A function that returns when this many tasks have called it, and the action has then run once."""
+    """Returns an async function that waits until `count` tasks have called it and `action` has then run once."""
     barrier = asyncio.Barrier(count)
 
     async def wait():
@@ -52,11 +52,11 @@ def when_all_wait(count, action):
 class PathComparison:
     def __init__(self, metrics, parts):
         self.metrics, self.parts, self.failed = metrics, parts, 0
-        # By route: its counts after its last scenario.
+        # The metric counts of each route after its latest scenario.
         self.counted = {}
 
     async def run_part(self, part, routes, generate, interruption=None):
-        """Runs the protocols side by side. `generate` returns the scenarios of a protocol."""
+        """Runs one part for all protocols concurrently. `generate` returns the scenarios of a protocol."""
 
         async def run_protocol(protocol):
             paths, stalls = [route for route in routes if route.protocol == protocol], 0
@@ -72,7 +72,7 @@ class PathComparison:
             print(f"      {part}: {time.monotonic() - began:.0f} s", flush=True)
 
     async def compare(self, scenario, routes, interruption):
-        """The first route is the direct one. Returns whether a conversation has stalled."""
+        """Compares a scenario on all routes with the first, direct route. Returns whether a conversation stalled."""
         routes = [route for route in routes if route.path not in scenario.skipped_paths]
         results = await asyncio.gather(*(run_scenario(route, scenario, interruption) for route in routes))
         await asyncio.gather(
@@ -100,12 +100,12 @@ class PathComparison:
         print_failure(scenario, problem, differing[0] if differing else (direct[0], runners[0]), details)
 
     async def new_counts(self, scenario, route, runners):
-        """What weft has counted since the route's last scenario, and what the clients have."""
+        """Returns weft's counts since the route's previous scenario, and the counts expected from the clients."""
         if route.path == "direct":
             return None, None
         expected = expected_counts(runners, ["outbound"] if scenario.part == "killed" else ["outbound", "inbound"])
         before = self.counted.get(route, collections.Counter())
-        # A proxy counts a request after its client has seen the end.
+        # Poll, because a proxy may count a request only after the client has received the whole response.
         after = await last_result_async(
             lambda: self.metrics.counts(route), lambda now: total(now - before) >= total(expected)
         )

@@ -1,4 +1,4 @@
-"""What weft's metrics count, and what they must count for the observations of a client."""
+"""Reads weft's metrics, and derives their expected values from the observations of clients."""
 
 import asyncio
 import collections
@@ -16,13 +16,13 @@ LABEL = re.compile(r'(\w+)="([^"]*)"')
 
 
 class MetricsReader:
-    """Routes that wait at the same time share one scrape."""
+    """Scrapes the agents' metrics. Concurrent callers share one scrape."""
 
     def __init__(self, agents):
         self.agents, self.next_scrape = list(agents), None
 
     async def counts(self, route):
-        """The counts of a route by direction, metric and status, from a scrape that begins after this call."""
+        """Returns a route's counts by direction, metric and status, from a scrape that begins after this call."""
         self.next_scrape = self.next_scrape or asyncio.create_task(self.scrape_soon())
         counts = (await self.next_scrape)[route.service]
         is_tcp = route.protocol == "tcp"
@@ -57,7 +57,7 @@ def expected_counts(runners, directions):
 
 
 def counts_of(runner):
-    """The metrics that one conversation increments, each with its status."""
+    """Returns the (metric, status) pairs that one conversation increments."""
     protocol, observed, last_step = runner.route.protocol, runner.observed[CLIENT], runner.turns[-1][-1]
     if protocol == "tcp":
         return [("connections_opened", ""), ("connections_closed", "")]
@@ -71,14 +71,14 @@ def counts_of(runner):
             ("grpc_calls", status),
         ]
     is_broken = last_step.side == SERVER and last_step.action in ABORTS and last[0] not in ("status", "end")
-    # The response to an upgrade is complete with its head.
+    # The response to a WebSocket upgrade is complete after its head, so a later abort does not change the count.
     if first[0] != "status" or (is_broken and protocol != "websocket"):
         return [("requests", "none")]
     return [("requests", f"{first[1][0]}xx")]
 
 
 def total(counts):
-    """The number of counted requests and connections, whatever their status."""
+    """Returns the total count of requests and connections, regardless of status."""
     return sum(count for (_, metric, _), count in counts.items() if metric != "grpc_calls")
 
 

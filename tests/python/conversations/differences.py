@@ -1,7 +1,11 @@
-"""All that an application may observe differently through the mesh. A difference belongs here only if any proxy has it.
+"""Lists the differences that an application may observe through the mesh.
 
-Not compared at all: headers that a proxy adds, how data is divided into packets, chunks and frames, and the text of an error
-that the server has not sent. Clients of HTTP/1 make no half-close: weft takes it for the client's departure, as the guide says."""
+Add a difference only if every proxy would cause it.
+
+The test does not compare headers that a proxy adds, the division of data into packets, chunks and frames, or
+error texts that do not come from the server. HTTP/1 clients never half-close, because weft treats that as a
+disconnect, as the guide documents.
+"""
 
 import dataclasses
 import re
@@ -11,7 +15,7 @@ from .script import CLIENT, SERVER
 
 @dataclasses.dataclass
 class AllowedDifference:
-    """Patterns for the last observation of one side. All earlier observations must be equal."""
+    """An allowed difference, as patterns for one side's last observation. All earlier observations must be equal."""
 
     protocols: tuple[str, ...]
     side: str
@@ -20,24 +24,28 @@ class AllowedDifference:
 
 
 DIFFERENCES = (
-    # If the server fails before its response, the proxy responds in its place.
+    # If the server fails before it responds, the proxy returns an error response.
     AllowedDifference(
         ("http1", "http2", "websocket", "events"), CLIENT, "connection lost|stream reset .*", "status 50[23].*"
     ),
-    # An HTTP/2 connection with a proxy also carries streams of other peers, so the loss of one peer only resets its streams.
+    # A proxy's HTTP/2 connection also carries the streams of other peers, so losing one peer resets only that
+    # peer's streams.
     AllowedDifference(("http2",), CLIENT, "connection lost", "stream reset INTERNAL_ERROR"),
     AllowedDifference(("http2",), SERVER, "connection lost", "stream reset CANCEL"),
 )
 
 
 def may_be_repeated(request):
-    """A pooled connection that closes before a response may just have been idle for too long, so a proxy sends an idempotent
-    request again (RFC 9112, section 9.3.1)."""
+    """Returns whether a proxy may retry this request.
+
+    A pooled connection that closes before the response may have hit an idle timeout, so a proxy retries
+    idempotent requests (RFC 9112, section 9.3.1).
+    """
     return request.startswith("GET ")
 
 
 def is_equivalent(protocol, side, direct, proxied):
-    """Compares two lists of observations."""
+    """Returns whether two lists of observations are equal, apart from the allowed differences."""
     if direct == proxied:
         return True
     if len(direct) != len(proxied) or direct[:-1] != proxied[:-1]:

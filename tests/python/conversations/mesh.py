@@ -1,4 +1,7 @@
-"""The cluster, in the production profile: callers and the gateway are on a server agent, remote services on a client agent."""
+"""Sets up the cluster in the production profile.
+
+Callers and the gateway run on a server agent, and remote services run on a client agent.
+"""
 
 import asyncio
 import contextlib
@@ -13,9 +16,9 @@ from .scenarios import PROTOCOLS
 
 PATHS = ("direct", "two-agents", "one-agent", "gateway")
 SERVICE_PROTOCOLS = {"http1": "http", "websocket": "http", "events": "http"}
-# Longer than three pings of a tunnel.
+# Longer than three ping intervals of a tunnel.
 OUTAGE_SECONDS = 33
-# The outage has services of its own, so that it can run beside the other parts.
+# The outage part has its own services, so that it can run concurrently with the other parts.
 ROUTES = [
     ServiceRoute(number, *key)
     for number, key in enumerate(
@@ -29,11 +32,13 @@ ROUTES = [
 
 @contextlib.contextmanager
 def start_cluster(folder, weft):
-    # With two threads in each proxy and small socket buffers, few paused readers fill all that callers share.
+    # Starts the cluster with two threads per proxy and small socket buffers.
+    #
+    # With these limits, a few paused readers are enough to fill every buffer that callers share.
     os.sched_setaffinity(0, sorted(os.sched_getaffinity(0))[:2])
     for name in ("tcp_rmem", "tcp_wmem"):
         pathlib.Path("/proc/sys/net/ipv4", name).write_text("4096 131072 131072")
-    # Such buffers hold too few packets of loopback's usual size.
+    # Lower the MTU, because the small buffers would hold too few packets of loopback's default size.
     subprocess.run(["ip", "link", "set", "lo", "mtu", "9000"], check=True)
     (folder / "weft").symlink_to(weft)
     with Cluster(folder, "dc1", {"s1": "127.0.66.1", "remote": "127.0.66.2"}) as cluster:
@@ -59,7 +64,7 @@ def configure(cluster, routes):
             "/config", {"Kind": "service-intentions", "Name": name, "Sources": [{"Name": source, "Action": "allow"}]}
         )
         agent = local if route.path == "one-agent" else cluster.agents["remote"]
-        # This replaces the usual check of the sidecar's port, which the outage would fail.
+        # Replace the default check of the sidecar's port, which would fail during the outage.
         sidecar = {"Port": route.sidecar_port, "Checks": [{"Name": "up", "TTL": "24h", "Status": "passing"}]}
         agent.api.put(
             "/agent/service/register", {"Name": name, "Port": route.port, "Connect": {"SidecarService": sidecar}}
@@ -81,7 +86,7 @@ def configure(cluster, routes):
 
 
 def ready_services(cluster):
-    """The services that have a working proxy, and are an upstream with an endpoint of another one."""
+    """Returns the services that have a working proxy and have an endpoint in another proxy's upstreams."""
     proxies = [proxy for agent in cluster.agents.values() for proxy in agent.api.get("/agent/connect/proxies")]
     proxies = [
         one
@@ -101,10 +106,10 @@ def gateway_route(name, protocol):
 
 
 async def cut_links(routes):
-    """Drops the packets of these routes for a while, where they would pass from one machine to another."""
+    """Drops these routes' packets for `OUTAGE_SECONDS` at the point where they would cross between machines."""
     ports = ", ".join(str(route.port if route.path == "direct" else route.sidecar_port) for route in routes)
     rules = "".join(f"tcp {field} {{ {ports} }} drop; " for field in ("sport", "dport"))
-    # A connection is idle only after its delayed acknowledgements.
+    # Wait for delayed ACKs, so that the connections are idle when the outage begins.
     await asyncio.sleep(1)
     nft(f"table ip outage {{ chain input {{ type filter hook input priority 0; {rules}}}; }}")
     await asyncio.sleep(OUTAGE_SECONDS)

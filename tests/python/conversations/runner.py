@@ -1,4 +1,4 @@
-"""Performs both sides of conversations, and records what each side observes of the other's steps."""
+"""Runs both sides of a conversation, and records what each side observes."""
 
 import asyncio
 import contextlib
@@ -12,7 +12,8 @@ from .protocols.tcp import cancel
 from .script import ABORTS, CLIENT, PEER, SERVER, content_length
 
 STALLED = f"nothing within {SOON} s"
-# A sender without progress for this long counts as blocked. A wrong guess only leaves the buffers less full.
+# A sender that makes no progress for this long counts as blocked. A false positive only leaves the buffers less
+# full.
 BLOCKED_SECONDS = 0.3
 BUFFERED_BYTES_MAX = 100 << 20
 TEXT = random.Random(0).randbytes(200_000).hex().encode()
@@ -36,14 +37,14 @@ async def run_scenario(route, scenario, interruption=None):
 
 class ConversationRunner:
     def __init__(self, route, turns, connection_owner=None):
-        """`connection_owner`: an earlier runner with the client connection to use, instead of a new one."""
+        """If `connection_owner` is set, this runner reuses that runner's client connection."""
         self.route, self.turns, self.connection_owner = route, turns, connection_owner
         self.ends = {}
         self.observed = {CLIENT: [], SERVER: []}
-        # By sender: the data that its peer has not read yet, and the size of all its data.
+        # Keyed by sender: the data that the peer has not read yet, and the total number of bytes sent.
         self.in_flight = {CLIENT: bytearray(), SERVER: bytearray()}
         self.sent_bytes = {CLIENT: 0, SERVER: 0}
-        # By reader: data that has arrived together with that of an earlier step.
+        # Data that was read along with an earlier step's data but belongs to a later step, keyed by reader.
         self.surplus = {CLIENT: b"", SERVER: b""}
         self.opened = asyncio.Event()
         self.flood, self.is_flooding, self.flood_bytes = None, False, 0
@@ -58,7 +59,7 @@ class ConversationRunner:
         await (cancel(*actors) if self.has_failed else asyncio.gather(*actors))
 
     async def perform_all(self, steps):
-        # The peer's observation shows what is missing after a failed write.
+        # Ignore write errors, because the peer's observation will show the missing data.
         with contextlib.suppress(OSError):
             for step in steps:
                 await self.perform(step)
@@ -170,7 +171,7 @@ class ConversationRunner:
             return self.surplus[reader] or await self.ends[reader].read()
 
     async def read_data(self, reader, size):
-        """Returns None if this many bytes arrive as they were sent, and otherwise the observation."""
+        """Reads `size` bytes. Returns None if they match the sent data, and otherwise a description of the failure."""
         in_flight = self.in_flight[PEER[reader]]
         while size:
             event = await self.read(reader)
@@ -189,7 +190,7 @@ class ConversationRunner:
         return event if event.startswith(prefix) else self.fail(event)
 
     def fail(self, observation):
-        """Ends the conversation, because its remaining steps make no sense after this observation."""
+        """Marks the conversation as failed, so that its remaining steps are skipped. Returns `observation`."""
         self.has_failed = True
         return observation
 

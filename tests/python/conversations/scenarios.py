@@ -6,7 +6,7 @@ from .script import CLIENT, PEER, SERVER, Scenario, Step
 
 PROTOCOLS = ("tcp", "http1", "http2", "grpc", "websocket", "events")
 PARTS = ("random", "paused", "outage", "killed")
-# Around the sizes of frames, TLS records and windows.
+# Message sizes near the limits of frames, TLS records and flow-control windows.
 SIZES = (1, 9, 100, 1_400, 16_383, 16_384, 16_385, 65_535, 65_536, 300_000)
 GRPC_ERRORS = (
     "CANCELLED",
@@ -27,11 +27,12 @@ GRPC_ERRORS = (
     "UNAUTHENTICATED",
 )
 NORMAL_FINISH = {"grpc": "OK", "websocket": 1000}
-# The number of paused readers, and the most messages for each with their size. Large ones must block their sender before that.
+# Each value is (paused readers, (maximum messages per reader, message size)). Large messages must block the
+# sender before the maximum is reached.
 FLOODS = {"large": (6, (2_048, 65_536)), "small": (1, (3_000, 100))}
-# HTTP/2 also has limits for a whole connection: its window, and the number of unread frames.
+# HTTP/2 needs larger floods to reach its per-connection limits: the window and the number of unread frames.
 HTTP2_FLOODS = {"large": (24, (2_048, 65_536)), "small": (1, (14_000, 16))}
-# Enough for each of a proxy's two threads to have some.
+# Enough callers that both threads of a proxy serve some of them.
 OTHER_CALLERS = 8
 
 
@@ -98,19 +99,20 @@ def request_steps(rng, protocol):
         steps.append(request_end)
     is_trailers_only = protocol == "grpc" and rng.random() < 0.3
     steps += [] if is_trailers_only else [*respond, *messages(rng, SERVER)]
-    # With a length, the last byte ends the response, so it must follow all steps of the client.
+    # With Content-Length, the last byte completes the response, so send that byte after all of the client's
+    # steps.
     steps += [Step(SERVER, "send", (1, 1))] if response == "length" else []
     return [*steps, Step(SERVER, "finish", result)]
 
 
 def group_into_turns(rng, steps):
-    """Both sides share a turn only to send messages: anything else would be a race."""
+    """Groups steps into turns. To avoid races, a turn has steps of both sides only if all are sends or pauses."""
     turns = [[steps[0]]]
     for step in steps[1:]:
         joined = [*turns[-1], step]
         is_one_side = all(one.side == step.side for one in joined)
         is_duplex = all(one.action in ("send", "pause") for one in joined)
-        # The head of a request without a body is also its end.
+        # The head of a request without a body also ends the request, so `open` and `finish` must share a turn.
         if turns[-1] == [Step(CLIENT, "open", "none")] or ((is_one_side or is_duplex) and rng.random() < 0.6):
             turns[-1] = joined
         else:
@@ -127,13 +129,14 @@ def abort(rng, protocol, turns):
     if (protocol, action) == ("tcp", "reset") and all(
         step.action in ("open", "pause") for turn in turns for step in turn
     ):
-        # A reset can overtake a proxy's connect call, and then there is no connection to count.
+        # Send a byte first. Otherwise the reset could arrive before the proxy's connect completes, and the proxy
+        # would count no connection.
         turns.append([Step(SERVER, "send", (1, 1))])
     return [*turns, [Step(side, action)]]
 
 
 def opening(protocol):
-    """Turns after which a stream is established, and has carried a message."""
+    """Returns the turns that establish a stream and send one message on it."""
     request = [Step(CLIENT, "open", "none" if protocol == "events" else "stream")]
     response = (
         [] if protocol == "tcp" else [Step(SERVER, "respond", (101 if protocol == "websocket" else 200, "stream"))]
@@ -142,19 +145,24 @@ def opening(protocol):
 
 
 def closing(protocol):
-    """Turns that use an established stream in both directions, and end it."""
+    """Returns the turns that send data on an established stream and then end it."""
     sides = [SERVER] if protocol == "events" else [CLIENT, SERVER]
     ends = [[Step(side, "finish", NORMAL_FINISH.get(protocol))] for side in (CLIENT, SERVER)]
     return [[Step(side, "send", (1, 70_000)) for side in sides], *ends]
 
 
 def paused(protocol):
-    """While some readers pause, established streams continue and new ones begin. Then those readers get all their data."""
+    """Yields scenarios in which some readers pause.
+
+    Meanwhile, established streams must continue and new streams must open. Afterwards, the paused readers must
+    receive all their data.
+    """
     start, end = opening(protocol), closing(protocol)
     is_http2 = protocol in ("http2", "grpc")
     for sender in [SERVER] if protocol == "events" else [SERVER, CLIENT]:
         for name, (readers, flood) in (HTTP2_FLOODS if is_http2 else FLOODS).items():
-            # grpcio is slow with many messages, so it takes one path in one direction. HTTP/2 has such frames on the others.
+            # grpcio is slow with many small messages, so test only one proxied path and one direction. The HTTP/2
+            # scenarios cover small frames on the other paths.
             skipped = ("two-agents", "gateway") if (protocol, name) == ("grpc", "small") else ()
             if skipped and sender == CLIENT:
                 continue
@@ -167,17 +175,18 @@ def paused(protocol):
             ]
             established, new = [*start, [], *end], [*[[]] * (len(start) + 1), *start, *end]
             title = f"{readers} paused {PEER[sender]}(s) with {name} messages beside other callers"
-            # Downloads meet on a proxy's connection to the server, and uploads on a client's connection to the proxy.
+            # Downloads share the proxy's connection to the server. Uploads must share the client's connection to
+            # the proxy to compete with each other.
             is_shared = sender == CLIENT and is_http2
             conversations = [stalled] * readers + [established, new] * OTHER_CALLERS
             yield Scenario("paused", title, conversations, shares_connection=is_shared, skipped_paths=skipped)
 
 
 def outage(protocol):
-    """The link fails at the empty turn."""
+    """Returns a scenario in which the network link fails during the empty turn."""
     return Scenario("outage", "an idle stream during an outage", [[*opening(protocol), [], *closing(protocol)]])
 
 
 def killed(protocol):
-    """The server's proxy is killed at the empty turn."""
+    """Returns a scenario in which the server's proxy is killed during the empty turn."""
     return Scenario("killed", "the server's proxy is killed", [[*opening(protocol), [], [Step(SERVER, "vanish")]]])

@@ -1,1 +1,1 @@
-"""A model-based test of the credentials of machines: certificates, agent tokens, leaf certificates and join tokens."""
+"""A model-based test of machine credentials: certificates, agent tokens, leaf certificates and join tokens."""

@@ -1,9 +1,10 @@
-"""Seeded sequences of joins, clones, revocations, restores, CA replacements and failovers in two datacenters.
+"""Runs seeded sequences of joins, clones, revocations, restores, CA replacements and failovers in two datacenters.
 
     python3 -B -m tests.python.credentials WEFT FIRST_SEED LAST_SEED [--steps N]
 
-After each step, every credential that was issued so far is tried, and the result is compared with `model.py`. Exit 1 when
-anything differs. `WEFT_SOON` sets the seconds that an asynchronous effect may take."""
+After each step, the test tries every credential issued so far and compares the result with `model.py`. Exits
+with 1 if anything differs. `WEFT_SOON` sets the timeout for asynchronous effects, in seconds.
+"""
 
 import argparse
 import contextlib
@@ -55,7 +56,7 @@ def parse_arguments():
 
 
 def run_seed(seed, arguments):
-    """Returns the mismatches, each with the number of its step. The set-up is step 0."""
+    """Runs one seed and returns its mismatches, each with its step number. The setup is step 0."""
     server_counts, steps = generate(seed, arguments.steps)
     mismatches, number, start = [], 0, time.monotonic()
 
@@ -98,7 +99,7 @@ def run_seed(seed, arguments):
 
 
 def location_of(error):
-    """The functions of this package in which an error was raised."""
+    """Returns the call chain of an error, limited to the functions of this package."""
     frames = traceback.extract_tb(error.__traceback__)[1:]
     return " > ".join(
         f"{frame.name}:{frame.lineno}" for frame in frames if pathlib.Path(frame.filename).parent.name == "credentials"
@@ -134,7 +135,7 @@ def main():
     arguments = parse_arguments()
     seeds = range(arguments.first_seed, arguments.last_seed + 1)
     if arguments.every_step:
-        # A change of the generator gives the seeds other steps.
+        # Verify the coverage, because a change to the generator changes the steps of every seed.
         missing = set(WEIGHTS) - {type(step) for seed in seeds for step in generate(seed, arguments.steps)[1]}
         if missing:
             sys.exit(
@@ -146,7 +147,7 @@ def main():
         return
     in_own_network()
     failures = {seed: mismatches for seed in seeds if (mismatches := run_seed(seed, arguments))}
-    # At the end, because CI services keep only that part of the output.
+    # Print failures last, because CI services keep only the end of the output.
     for seed, mismatches in failures.items():
         print_failure(seed, mismatches, arguments)
     print(f"credentials: {len(failures)} of {len(seeds)} seeds failed" if failures else "credentials: all passed")

@@ -1,4 +1,4 @@
-"""Two datacenters on loopback addresses, and the procedures of their operator as the guide describes them."""
+"""Runs two datacenters on loopback addresses, and performs the operator procedures that the guide describes."""
 
 import concurrent.futures
 import contextlib
@@ -18,7 +18,7 @@ from .steps import DATACENTERS, GROUP_PREFIX, PRIMARY, SECONDARY
 
 APPLICATION_PORT = 9000
 CA_FILE = "consul-agent-ca.pem"
-# On a busy machine, the default timeouts cause elections that no step has requested.
+# Use longer Raft timeouts, because the defaults cause spurious elections on a busy machine.
 SERVER_SETTINGS = SETTINGS | {"performance": {"raft_multiplier": 5}}
 
 
@@ -31,10 +31,10 @@ class CommandFailed(RuntimeError):
 
 
 class Deployment:
-    """As a context manager, it kills all agents at the end of the block."""
+    """The agents of both datacenters. When used as a context manager, all agents are killed on exit."""
 
     def __init__(self, folder, server_counts):
-        """`folder` has the program `weft`."""
+        """`folder` must contain the `weft` binary."""
         self.folder = folder
         self.hosts = {name: self.addresses(index) for index, name in enumerate(DATACENTERS, 1)}
         self.servers = {
@@ -111,7 +111,7 @@ class Deployment:
             }
 
     def federation(self, other):
-        """Both datacenters know the other's addresses, so that empty servers find it without delay."""
+        """Returns the federation settings. Each side lists the other's servers, so rebuilt servers rejoin quickly."""
         addresses = [server.address for server in self.servers[other]]
         return {"primary_datacenter": PRIMARY, "retry_join_wan": addresses, "retry_interval_wan": "1s"}
 
@@ -119,7 +119,7 @@ class Deployment:
         return self.folder / f"{server.node}.d"
 
     def install_certificate(self, datacenter, server):
-        """Gives a server the current CA and a new certificate of it."""
+        """Installs the current CA on a server, along with a new certificate signed by that CA."""
         ca, target = self.ca_directories[-1], self.configuration_of(server)
         for file in target.glob(f"{datacenter}-server-consul-*"):
             file.unlink()
@@ -152,7 +152,7 @@ class Deployment:
         server.start("-config-dir=.", f"-data-dir={server.data_dir}", settings=settings, wrapper=wrapper)
 
     def wait_for_servers(self, datacenter):
-        """Waits until all servers vote, know the operator's token, and reach the other datacenter."""
+        """Waits until all servers are voters, accept the operator's token, and reach the other datacenter."""
         servers = self.servers[datacenter]
 
         def voters():
@@ -175,7 +175,7 @@ class Deployment:
         return until(find)
 
     def weft(self, *arguments, **options):
-        """Returns the output of a command, which must succeed. Warnings are left out if the output is JSON."""
+        """Runs a weft command that must succeed, and returns its output. With JSON output, stderr is omitted."""
         result = subprocess.run(
             [self.folder / "weft", *arguments], text=True, capture_output=True, check=False, **options
         )
@@ -186,7 +186,7 @@ class Deployment:
         return result.stdout if "-output=json" in arguments else result.stdout + result.stderr
 
     def command(self, datacenter, *arguments):
-        """Runs a command of the operator on the first server, which may be a follower."""
+        """Runs a command with the operator's token against the first server, which may be a follower."""
         return self.command_at(self.servers[datacenter][0], *arguments)
 
     def command_at(self, agent, *arguments):
@@ -195,14 +195,14 @@ class Deployment:
         )
 
     def create_join_token(self, token):
-        """Returns the id of the token, and writes its text to the file that `start_machine` passes."""
+        """Creates a join token and returns its id. Writes the secret to the file that `start_machine` uses."""
         scope = {"Node": token.node, "TTL": "24h"} if token.node else {"NodePrefix": GROUP_PREFIX, "MaxUses": 1000}
         created = self.leader(token.datacenter).api.put("/operator/join-token", scope | {"Services": token.services})
         write_secret(self.folder / token.label, created["Token"])
         return created["ID"]
 
     def copy_data_directory(self, source, machine):
-        """Leaves out the node id, as the guide prescribes for images."""
+        """Copies a data directory without the node id, as the guide prescribes for machine images."""
         copy = self.folder / machine.label / machine.node
         shutil.copytree(self.folder / source.label / source.node, copy, copy_function=copy_if_present)
         (copy / "node-id").unlink()
@@ -255,7 +255,7 @@ class Deployment:
         until(is_gone)
 
     def prune_member(self, datacenter, node):
-        """The servers prune a revoked member themselves once it is gone, so the command may find no such member."""
+        """Prunes a member. The member may be missing, because servers prune a revoked member once it has stopped."""
         try:
             self.command(datacenter, "force-leave", "-prune", node)
         except CommandFailed as failure:
@@ -290,7 +290,11 @@ class Deployment:
         return output
 
     def replace_ca(self, running):
-        """`running`: datacenter and node name of the client agents that run. The replacement would wait for the others."""
+        """Replaces and retires the CA in both datacenters.
+
+        `running` has the datacenter and node name of each running client agent. All other client agents are
+        pruned first, because the replacement would wait for them.
+        """
         for datacenter, servers in self.servers.items():
             known = {member["Name"] for server in servers for member in server.api.get("/agent/members")}
             for node in sorted(known - {server.node for server in servers}):
@@ -317,13 +321,13 @@ class DbHandler(socketserver.StreamRequestHandler):
 
 
 def copy_if_present(source, target):
-    """Skips sockets, and temporary files that a running agent has renamed meanwhile."""
+    """Copies a file. Skips sockets, and temporary files that a running agent has renamed in the meantime."""
     with contextlib.suppress(FileNotFoundError):
         if os.path.isfile(source):
             shutil.copy2(source, target)
 
 
 def fetch_leaf(address, token, service):
-    """The chain and key that an agent gives to this token; None: it gives none."""
+    """Returns the leaf certificate chain and key that an agent issues for this token, or None on failure."""
     leaf = Api(address, token).try_get(f"/agent/connect/ca/leaf/{service}")
     return leaf and f"{leaf['CertPEM']}\n{leaf['PrivateKeyPEM']}"

@@ -45,9 +45,10 @@ CHECKS = {
     "service": "a running agent registers its service, and gets credentials that work",
     "command": "the exit code and the output of a command or a refused agent",
 }
-# A running agent checks at least once a minute whether the servers still know its token.
+# A running agent checks at least once a minute whether its token is still valid.
 TOKEN_CHECK_SECONDS = 60
-# The servers remove the token of a departed machine after about ten minutes.
+# The servers remove the token of a departed machine after about ten minutes, so it is certain to exist for this
+# long.
 TOKEN_KEPT_SECONDS = 9 * 60
 RETRY_SECONDS = 0.3
 CONCURRENT_PROBES = 16
@@ -68,10 +69,10 @@ class Credential:
 
     name: str
     machine: Machine
-    # The model's time when the test first saw it.
+    # The model's time (step number) when the test first saw the certificate.
     issued_at: int
     context: ssl.SSLContext
-    # Of a leaf certificate.
+    # The service name. Set only for leaf certificates.
     service: str = ""
 
 
@@ -88,17 +89,19 @@ class Check:
 
 class Driver:
     def __init__(self, deployment, report, ignored):
-        """`report` is called with each mismatch, and may raise to end the run. `ignored`: keys of `CHECKS`."""
+        """`report` receives each mismatch and may raise to end the run. `ignored` lists `CHECKS` keys to skip."""
         self.deployment, self.report, self.ignored = deployment, report, ignored
         self.model = Model()
-        # Only machines that have joined. After a mismatch, the model may have more.
+        # The agents of the machines that have joined. After a mismatch, the model may contain additional
+        # machines.
         self.agents = {}
         self.stopped_at = {}
-        # By their text in PEM.
+        # Credentials, keyed by their PEM text.
         self.certificates, self.leaves = {}, {}
         self.agent_tokens, self.join_token_ids = {}, {}
         self.ca_of_snapshot = {}
-        # By subject: the expected verdict, once it has been observed or has been reported as missing.
+        # Expected verdicts, keyed by subject. `confirmed` holds those that were observed, and `reported` those
+        # that caused a mismatch.
         self.confirmed, self.reported = {}, {}
         self.verdict_counts = dict.fromkeys(Verdict, 0)
 
@@ -108,7 +111,8 @@ class Driver:
         self.perform(step, admission)
         if self.model.now < len(SET_UP):
             return
-        # The proxies must know a revocation before new leaf certificates are collected, or an old one could pass as new.
+        # Compare first, so that the proxies have applied a revocation before new leaf certificates are collected.
+        # Otherwise a revoked certificate could be recorded as new.
         self.compare(self.checks())
         self.stop_machines(step)
         known = {check.subject for check in self.checks()}
@@ -153,7 +157,7 @@ class Driver:
             case Failover(datacenter):
                 deployment.fail_over(datacenter)
         if isinstance(step, Restore | Rebuild):
-            # Valid credentials may be out of effect for a moment, but refused ones must stay so.
+            # After a restore, valid credentials may fail briefly, but refused credentials must stay refused.
             self.confirmed = {subject: verdict for subject, verdict in self.confirmed.items() if verdict is REFUSED}
 
     def running(self):
@@ -180,7 +184,7 @@ class Driver:
             self.mismatch("command", f"the error of {machine}", "contains 'CA was replaced'", error)
 
     def observe_start(self, agent):
-        """Whether an agent joins with credentials of its own or exits, and its error."""
+        """Returns whether the agent joined with its own credentials or exited, and its error message."""
         has_servers = last_result(lambda: agent.has_ended() or agent.api.try_get("/status/leader"))
         if agent.has_ended():
             code = agent.process.returncode
@@ -205,7 +209,7 @@ class Driver:
                 self.mismatch("command", "the output of the restore", f"contains {text!r}", repr(output))
 
     def stop_machines(self, step):
-        """Ends the agents that do not run according to the model. A revoked agent must end by itself."""
+        """Kills the agents that the model considers stopped. A revoked agent must exit by itself."""
         for machine, agent in self.agents.items():
             if machine not in self.model.running and machine not in self.stopped_at:
                 if isinstance(step, Revoke) and not last_result(agent.has_ended):
@@ -214,7 +218,7 @@ class Driver:
                 self.stopped_at[machine] = time.monotonic()
 
     def collect(self):
-        """Copies the credentials that running machines have now."""
+        """Records the current credentials of all running machines."""
         for machine in self.running():
             agent, service = self.agents[machine], machine.services[0]
             self.keep(self.certificates, read_certificate(agent), "certificate", machine)
@@ -225,7 +229,7 @@ class Driver:
             self.collect_leaf(machine, machine.services[-1], self.deployment.servers[machine.datacenter][0], "a server")
 
     def collect_leaf(self, machine, service, agent, origin):
-        """Waits until the agent has replaced a leaf certificate that was cut off."""
+        """Records a working leaf certificate, waiting for the agent to replace a revoked one if necessary."""
 
         def has_working_leaf():
             text = fetch_leaf(agent.address, self.agent_tokens[machine], service)
@@ -262,7 +266,7 @@ class Driver:
         return next(self.agents[step.machine].address for step in SET_UP if step.machine.datacenter == datacenter)
 
     def checks(self):
-        """Every credential in both datacenters: at the leader, and at one follower that changes with each step."""
+        """Yields checks for every credential, at each datacenter's leader and at a follower that rotates per step."""
         for datacenter in DATACENTERS:
             leader = self.deployment.leader(datacenter)
             followers = [server for server in self.deployment.servers[datacenter] if server is not leader]
@@ -300,7 +304,7 @@ class Driver:
             is_local = machine.datacenter == datacenter
             if not is_local and not is_leader:
                 continue
-            # Servers follow the retirement of a CA within seconds.
+            # A CA's retirement takes a few seconds to reach the servers, so it need not take effect immediately.
             is_immediate = is_leader and is_local and model.ca_replaced_at != model.now
             for node in (machine.node, "vm-other"):
                 kind = "other-datacenter" if not is_local else "server-port" if node == machine.node else "other-name"
@@ -326,7 +330,7 @@ class Driver:
             yield Check("agent-token", subject, expected, probe, is_immediate, seconds)
 
     def compare(self, checks):
-        """Repeats the probes until each has its expected result, or may not take longer."""
+        """Repeats each probe until it returns the expected result or its time limit expires."""
         start = time.monotonic()
         pending = [
             check
@@ -347,7 +351,8 @@ class Driver:
         if check.expected in (EITHER, observed.verdict):
             self.confirmed[check.subject] = check.expected
             return True
-        # A server serves a certificate of another datacenter while the servers there do not respond within a second.
+        # A server accepts a certificate from another datacenter if that datacenter's servers do not respond
+        # within a second. A `remote-https` result may therefore change after it was confirmed.
         was_confirmed = self.confirmed.get(check.subject) is check.expected and check.kind != "remote-https"
         must_hold_now = was_confirmed or (check.is_immediate and check.expected is REFUSED)
         if seconds < check.seconds and not (must_hold_now and observed.verdict):

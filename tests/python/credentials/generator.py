@@ -1,4 +1,7 @@
-"""Chooses the servers and the steps of a run. They depend only on the seed, and a longer run begins with the same steps."""
+"""Generates the server counts and steps of a run.
+
+Both depend only on the seed, and a longer run begins with the same steps as a shorter run.
+"""
 
 import random
 
@@ -22,10 +25,10 @@ from .steps import (
     Snapshot,
 )
 
-# Few names, the same in both datacenters, so that they are reused often.
+# Both datacenters share a small set of node names, so that names are reused often.
 NODES = [f"{GROUP_PREFIX}{number}" for number in (1, 2, 3)]
 SERVICES = ["web", "api", "cache"]
-# In each datacenter, beside db.
+# Maximum number of running machines per datacenter, not counting db.
 RUNNING_MAX = 2
 WEIGHTS = {
     Join: 12,
@@ -40,7 +43,8 @@ WEIGHTS = {
     CreateToken: 0.5,
     ReplaceCa: 0.5,
 }
-# Faults need several steps in one datacenter, so the generator tends to stay there.
+# Probability of switching to the other datacenter. It is low, because bugs take several steps in one datacenter
+# to appear.
 SWITCH_PROBABILITY = 0.25
 
 
@@ -72,11 +76,11 @@ class Generator:
         return step
 
     def weight(self, kind):
-        """Prefers kinds that have not occurred yet to those of the last two steps."""
+        """Returns a step kind's weight, raised if it has not occurred yet and lowered if it occurred recently."""
         return WEIGHTS[kind] * (2 if kind not in self.kinds else 0.3 if kind in self.kinds[-2:] else 1)
 
     def propose(self, kind):
-        """A step of this kind; None: there is none in this state."""
+        """Returns a step of this kind, or None if none is suitable in the current state."""
         model, datacenter, choose = self.model, self.datacenter, self.random.choice
         machines = [
             machine for machine in model.joined_at if machine.datacenter == datacenter and machine.node in NODES
@@ -118,16 +122,16 @@ class Generator:
         return Clone(machine, token, source)
 
     def if_decided(self, step, running):
-        """Returns the step if the specification determines its result, because the later steps depend on that."""
+        """Returns the step only if the specification determines its result, on which later steps depend."""
         verdict = self.model.admission(step)
         is_name_in_use = any(machine.node == step.machine.node for machine in running)
         if verdict is EITHER or (verdict is ACCEPTED and (is_name_in_use or len(running) >= RUNNING_MAX)):
             return None
-        # An agent retries for several seconds if its name is in use, so these steps are rare.
+        # Keep steps with a name conflict rare, because the agent retries for several seconds in that case.
         return step if not is_name_in_use or self.random.random() < 0.1 else None
 
     def some_token(self, node):
-        """An earlier token, which may be of no use any more, or a new one."""
+        """Returns a new token or an earlier token, which may no longer be valid."""
         earlier = [
             token for token in self.model.created_at if (token.datacenter, token.node) == (self.datacenter, node)
         ]
@@ -138,5 +142,5 @@ class Generator:
         return JoinToken(self.label("token"), self.datacenter, node, tuple(services))
 
     def label(self, kind):
-        """Ends in the number of the step."""
+        """Returns a label that ends with the number of the next step."""
         return f"{kind}-{self.model.now + 1 - len(SET_UP)}"

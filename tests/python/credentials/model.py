@@ -1,6 +1,7 @@
-"""Which credentials must be accepted and which refused after a sequence of steps.
+"""Models which credentials must be accepted or refused after a sequence of steps.
 
-The model performs no I/O and never sees a result of the program. Time is the number of the step."""
+The model performs no I/O and never sees weft's results. Time is measured in steps.
+"""
 
 import copy
 import enum
@@ -26,7 +27,7 @@ from .steps import (
 class Verdict(enum.StrEnum):
     ACCEPTED = "accepted"
     REFUSED = "refused"
-    # The specification leaves the result open.
+    # The specification allows both results.
     EITHER = "either"
 
 
@@ -40,21 +41,21 @@ class Revocation:
     time: int
     # Services whose earlier leaf certificates must be refused.
     services: frozenset[str]
-    # Services of any machine that has had this name. Their leaf certificates may be refused too.
+    # Services of every machine that has ever had this node name. Their leaf certificates may be refused too.
     possible_services: frozenset[str]
 
 
 @dataclass
 class ServerState:
-    """What the servers of one datacenter know, and so what a snapshot contains."""
+    """The state of one datacenter's servers, which is also the content of a snapshot."""
 
     machines: set[Machine] = field(default_factory=set)
-    # Without regard to revocations. A missing agent token is refused.
+    # The verdict on each machine's agent token, ignoring revocations. A missing token is refused.
     agent_tokens: dict[Machine, Verdict] = field(default_factory=dict)
-    # The verdict on the certificates of machines that have lost their name to another one.
+    # The verdict on the certificates of machines whose node name was taken over by another machine.
     superseded: dict[Machine, Verdict] = field(default_factory=dict)
     open_join_tokens: set[JoinToken] = field(default_factory=set)
-    # Those of the other datacenter count only for leaf certificates.
+    # Revocations from the other datacenter affect only leaf certificates.
     revocations: set[Revocation] = field(default_factory=set)
 
 
@@ -67,7 +68,7 @@ class Model:
         self.created_at: dict[JoinToken, int] = {}
         self.joined_at: dict[Machine, int] = {}
         self.running: list[Machine] = []
-        # Also those that were lost with all servers.
+        # All revocations ever made, including those lost when a datacenter was rebuilt.
         self.revocations: list[Revocation] = []
 
     def certificate_at_server_port(self, machine, issued_at, datacenter, node):
@@ -91,7 +92,7 @@ class Model:
         return verdict if datacenter == machine.datacenter else strictest(verdict, EITHER)
 
     def leaf(self, origin, service, issued_at, datacenter):
-        """The verdict of a proxy in `datacenter` on a leaf certificate that was issued in `origin`."""
+        """Returns the verdict of a proxy in `datacenter` on a leaf certificate that was issued in `origin`."""
         verdict = ACCEPTED
         for revocation in self.revocations:
             if (
@@ -104,13 +105,13 @@ class Model:
         return verdict
 
     def join_token_in_listing(self, token):
-        """Accepted means that the token is listed as open."""
+        """Returns `ACCEPTED` if the token must be listed as open, and `REFUSED` if it must not be."""
         if token not in self.servers[token.datacenter].open_join_tokens:
             return REFUSED
         return EITHER if self.is_of_replaced_ca(token) else ACCEPTED
 
     def admission(self, step):
-        """The verdict on a `Join` or `Clone` that has not been applied yet."""
+        """Returns the verdict on a `Join` or `Clone` that has not been applied yet."""
         machine, token = step.machine, step.token
         if token is None:
             return REFUSED
@@ -123,7 +124,7 @@ class Model:
         return strictest(*verdicts)
 
     def is_known_only_elsewhere(self, datacenter, node):
-        """Whether `weft revoke` may report that the operator has probably chosen the wrong datacenter."""
+        """Returns whether only the other datacenter has this node, in which case `weft revoke` may fail."""
         is_known_here = any(machine.node == node for machine in self.servers[datacenter].machines)
         return not is_known_here and any(self.named(other, node) for other in DATACENTERS if other != datacenter)
 
@@ -204,7 +205,7 @@ class Model:
         state.agent_tokens = dict(saved.agent_tokens)
         for machine in state.superseded:
             state.agent_tokens[machine] = strictest(saved.agent_tokens.get(machine, REFUSED), EITHER)
-        # A running agent gets its token back by itself.
+        # A running agent restores its own token automatically.
         state.agent_tokens |= {machine: ACCEPTED for machine in self.running if machine.datacenter == datacenter}
 
     def rebuild(self, snapshot):
@@ -213,7 +214,8 @@ class Model:
         self.servers[datacenter] = state
         state.open_join_tokens = {token for token in saved.open_join_tokens if token.node is None}
         state.superseded = dict.fromkeys(lost.superseded, EITHER) | saved.superseded
-        # The snapshot has given the name of these machines to an earlier one. The operator powers them off.
+        # The snapshot assigns the node names of the displaced machines to earlier machines. The operator powers
+        # off the displaced machines.
         taken = {machine.node for machine in saved.machines if self.by_revocation(machine) is not REFUSED}
         displaced = [
             one
@@ -232,7 +234,7 @@ class Model:
 
 
 def strictest(*verdicts):
-    """The verdict on a credential that must pass several conditions."""
+    """Combines the verdicts of several conditions that a credential must all pass."""
     return next((verdict for verdict in (REFUSED, EITHER) if verdict in verdicts), ACCEPTED)
 
 

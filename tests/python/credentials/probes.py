@@ -1,4 +1,4 @@
-"""Presents one credential at one port. A probe returns an `Observation`, and never waits for another result."""
+"""Probes that each present one credential at one port. A probe returns an `Observation` and never retries."""
 
 import http.client
 import socket
@@ -9,17 +9,17 @@ from typing import NamedTuple
 from .model import ACCEPTED, REFUSED, Verdict
 
 SERVER_PORT, HTTP_PORT, HTTPS_PORT, DNS_PORT, PROXY_PORT = 8300, 8500, 8501, 8600, 21000
-# The first byte of a client agent at the server port.
+# The first byte that a client agent sends to the server port.
 AGENT_PROTOCOL = b"\x03"
-# What the application behind db's proxy sends.
+# The response of the application behind db's proxy.
 DB_REPLY = b"rows\n"
 TIMEOUT_SECONDS = 10
-# How a peer that refuses a certificate ends the connection.
+# Errors that indicate that the peer has rejected the certificate.
 CLOSED = (ssl.SSLError, ConnectionResetError, BrokenPipeError)
 
 
 class Observation(NamedTuple):
-    # None: the port did not decide, for example because it is closed. This never counts as a refusal.
+    # None if the probe was inconclusive, for example because the port is closed. That never counts as a refusal.
     verdict: Verdict | None
     detail: str = ""
 
@@ -28,7 +28,10 @@ class Observation(NamedTuple):
 
 
 def client_context(file):
-    """Presents the chain and key in this file. Trusts any peer, so that only the peer can fail the handshake."""
+    """Returns a TLS context that presents the chain and key in `file`.
+
+    The context trusts any peer, so that only the peer can fail the handshake.
+    """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     context.load_cert_chain(file)
@@ -36,7 +39,7 @@ def client_context(file):
 
 
 def greet(context, address, datacenter, node):
-    """Opens a connection as the client agent `node` does, with an `AgentGreeting` of `agents.proto`."""
+    """Connects to the server port as the client agent `node`, and sends an `AgentGreeting` (see `agents.proto`)."""
 
     def exchange(stream):
         greeting = encode_text(1, datacenter) + encode_text(2, node)
@@ -92,7 +95,7 @@ def find_join_token(identifier, api):
 
 
 def resolve_servers(address, datacenter):
-    """Queries an agent for the servers of a datacenter by DNS, for which it uses its agent token."""
+    """Resolves a datacenter's servers through an agent's DNS, which exercises the agent's token."""
     labels = b"".join(bytes([len(label)]) + label.encode() for label in ("consul", "service", datacenter, "consul", ""))
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as udp:
         udp.settimeout(TIMEOUT_SECONDS)
@@ -126,12 +129,12 @@ def by_status(response):
 
 
 def encode_text(number, text):
-    """A string field of protobuf, shorter than 128 bytes."""
+    """Encodes a protobuf string field. The text must be shorter than 128 bytes."""
     return bytes([number << 3 | 2, len(text)]) + text.encode()
 
 
 def decode_texts(message):
-    """The string fields of a protobuf message by number. It may also have integer fields."""
+    """Returns the string fields of a protobuf message, keyed by field number. Skips varint fields."""
     data, texts = iter(message), {}
 
     def varint(first):

@@ -10,7 +10,7 @@ GROUP_PREFIX = "vm-"
 class JoinToken:
     label: str
     datacenter: str
-    # None: the token is for the group.
+    # The node for which the token is valid, or None for a group token (any node with `GROUP_PREFIX`).
     node: str | None
     services: tuple[str, ...]
 
@@ -20,12 +20,12 @@ class JoinToken:
 
 @dataclass(frozen=True)
 class Machine:
-    """One data directory. Several machines can have the same node name, so `label` identifies it."""
+    """A machine with its own data directory. Machines can share a node name, so `label` is the unique identifier."""
 
     label: str
     datacenter: str
     node: str
-    # The services that its token allows. It runs the first one.
+    # The services that the machine's join token allows. The machine runs the first service.
     services: tuple[str, ...]
 
     def __str__(self):
@@ -42,7 +42,7 @@ class CreateToken:
 
 @dataclass(frozen=True)
 class Join:
-    """Starts an agent on an empty data directory. The token is created first if no earlier step has named it."""
+    """Starts an agent with an empty data directory. Creates the token first, unless an earlier step did."""
 
     machine: Machine
     token: JoinToken
@@ -114,7 +114,7 @@ class Restore:
 
 @dataclass(frozen=True)
 class Rebuild:
-    """Loses all servers of a datacenter, and restores a snapshot onto empty ones."""
+    """Destroys all servers of a datacenter, and restores a snapshot onto empty servers."""
 
     datacenter: str
     label: str
@@ -141,7 +141,8 @@ class Failover:
         return f"kill and restart the leader of {self.datacenter}"
 
 
-# Every run begins with these. The proxies of the two machines verify leaf certificates, and no later step names them.
+# The first steps of every run. The proxies of these two machines verify leaf certificates, and no later step
+# targets the machines.
 SET_UP = [
     Join(Machine(f"db-{name}", name, "db", ("db",)), JoinToken(f"db-token-{name}", name, "db", ("db",)))
     for name in DATACENTERS

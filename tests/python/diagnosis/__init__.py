@@ -1,1 +1,1 @@
-"""Seeded faults in a mesh with the production profile, and what `weft explain` and `weft check` make of them."""
+"""Tests how `weft explain` and `weft check` diagnose seeded faults in a mesh with the production profile."""

@@ -1,9 +1,11 @@
-"""Plants one fault per seed, lets clients meet it, and evaluates the first answer of `weft explain` and `weft check`.
+"""Injects one fault per seed under traffic, and evaluates the first output of `weft explain` and `weft check`.
 
     python3 -m tests.python.diagnosis WEFT FIRST LAST [WORD...]   WORD: only faults whose name contains one of these
 
-Consecutive seeds go through all combinations of fault, place and path before one comes again. The exit code is 1 if an answer
-says "works" while calls fail, names a wrong cause, or if fewer than 90 % name the right one."""
+Consecutive seeds cover all combinations of fault, place and path before any combination repeats. Exits with 1 if
+an explanation reports "works" while calls fail, if it names a wrong cause, or if fewer than 90 % of the
+explanations name the right cause.
+"""
 
 import collections
 import concurrent.futures
@@ -22,9 +24,10 @@ from .faults import COMBINATIONS
 from .site import QUESTIONS, own_site
 
 RIGHT_PART_MIN = 0.9
-# Sites that run side by side, each with at least so many seeds.
+# Maximum number of sites that run concurrently, and minimum number of seeds per site.
 SITES_MAX, SEEDS_PER_SITE_MIN = 4, 10
-# Seconds from a fault to the question, and to its finding on another machine.
+# Seconds from injecting a fault until `weft explain` runs, and until `weft check` must report it on another
+# machine.
 NOTICED_AFTER, FOUND_WITHIN = 6, 10
 RIGHT, UNKNOWN, WRONG, WORKS, UNMENDED = "right", "unknown", "WRONG", "WORKS", "UNMENDED"
 SEEDS = "WEFT_TEST_SEEDS"
@@ -44,7 +47,7 @@ def evaluate(planted, code, answer, is_failing, outages):
     text = f"{answer['Summary']} {answer['Remedy']}"
     if {cause["Kind"], cause["Reason"]} & set(planted.causes) and all(word in text for word in planted.words):
         return RIGHT
-    # True, but about the faults before this one.
+    # The explanation is correct, but describes earlier faults instead of this fault.
     if not is_failing and outages > 1 and "fail intermittently" in text:
         return UNKNOWN
     return UNKNOWN if "is not known" in text else WRONG
@@ -57,7 +60,7 @@ def is_found(machine, finding):
 
 
 def run_remedy(site, remedy):
-    """A remedy for another machine says so in a comment."""
+    """Runs a remedy on the machine in its `# on NODE` comment, or on the server. Returns True on success."""
     node = re.search(r"# on (\S+)", remedy)
     machine = next((one for one in site.machines.values() if node and one.node == node[1]), site.machines["server"])
     return machine.run(remedy)[0] == 0
@@ -81,7 +84,7 @@ def examine(site, seed):
             seconds=FOUND_WITHIN - NOTICED_AFTER,
         )
         notes.append(f"weft check {'has' if is_seen else 'LACKS'} {planted.finding}")
-        # Calls outlast some faults. These are for `weft check` to find.
+        # Some faults do not make calls fail. `weft check` is responsible for finding those faults.
         if result in (RIGHT, UNKNOWN) and not (is_failing and is_seen):
             result = RIGHT if is_seen else UNKNOWN
     elif result == UNKNOWN and not is_failing and code == 0:
@@ -110,7 +113,10 @@ def examine(site, seed):
 
 
 def require_well(site):
-    """The next fault may follow at once: what remains of the last one must not mislead."""
+    """Raises unless all calls succeed.
+
+    Does not wait any longer, because traces of the previous fault must not mislead the next diagnosis.
+    """
     if failing := site.failing_paths(SOON):
         answers = [site.machines["server"].run(f"weft explain {QUESTIONS[path]}")[1] for path in failing]
         raise RuntimeError(f"calls fail without a fault: {failing}\n{''.join(answers)}")

@@ -1,6 +1,9 @@
-"""An application as a process of its own, so that it can be stopped: python3 -m … PORT STATUS SECONDS BODY
+"""A test application that runs as a separate process, so that it can be stopped.
 
-It has no pages below `/v2`, and `/report` takes a second."""
+    python3 -m … PORT STATUS SECONDS BODY
+
+Paths under `/v2` return 404, and `/report` takes one second.
+"""
 
 import asyncio
 import sys

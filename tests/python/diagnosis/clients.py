@@ -1,4 +1,4 @@
-"""Clients that call all the time, and remember how each call has ended."""
+"""Clients that call continuously and record the result of each call."""
 
 import contextlib
 import itertools
@@ -11,20 +11,20 @@ from http.client import HTTPException, HTTPResponse
 from ..harness.applications import request
 
 INTERVAL, PATIENCE = 0.25, 1.5
-# From this part of failed calls, a path counts as failing.
+# A path counts as failing if at least this fraction of its calls fail.
 FAILING_PART = 0.2
 REDIRECTS_MAX = 5
 
 
 class Client:
-    """Makes a call four times a second, from a machine or, without one, from outside. `call` can be replaced."""
+    """Makes four calls per second from `machine`, or from outside if that is None. `call` can be replaced later."""
 
     def __init__(self, machine, call):
         self.call, self.results = call, []
         threading.Thread(target=self.run, args=(machine,), daemon=True).start()
 
     def run(self, machine):
-        # New threads inherit the network.
+        # The threads started below inherit this thread's network namespace.
         if machine:
             machine.enter()
         while threading.main_thread().is_alive():
@@ -40,13 +40,16 @@ class Client:
         self.results.append((began, is_success))
 
     def failed_part(self, since):
-        """Of the calls that began after `since`, and long enough ago to have ended. None: there is no such call yet."""
+        """Returns the failed fraction of the calls that began after `since`, or None if there are none yet.
+
+        Ignores calls that are recent enough to still be in flight.
+        """
         until = time.monotonic() - PATIENCE
         results = [is_success for began, is_success in self.results if since <= began <= until]
         return results.count(False) / len(results) if results else None
 
     def outages(self, since):
-        """The number of series of failed calls, with successes between them."""
+        """Returns the number of separate runs of consecutive failed calls after `since`."""
         results = [is_success for began, is_success in sorted(self.results) if began >= since]
         return sum(not is_success for is_success, _ in itertools.groupby(results))
 
@@ -58,12 +61,15 @@ class Client:
 
 
 def http(address, port, host="shop", authority=None, headers=None, preface=b""):
-    """A call that succeeds with status 200. `authority`: the file of the CA, for HTTPS. `preface` is sent before the handshake.
+    """Returns a function that makes an HTTP call and reports whether it got status 200 and the expected body.
 
-    After a redirect it sends the same request again, as a browser does in a loop."""
+    `authority` is the CA file and enables HTTPS. `preface` is sent before the TLS handshake. After a redirect,
+    the function repeats the same request, like a browser in a redirect loop.
+    """
     tls = ssl.create_default_context(cafile=authority) if authority else None
 
-    # The TLS of asyncio does not send an alert when it rejects a certificate. Blocking sockets do, as do browsers and curl.
+    # Use blocking sockets: like browsers and curl, they send a TLS alert when they reject a certificate. asyncio
+    # does not.
     def call():
         with contextlib.ExitStack() as stack:
             sock = stack.enter_context(socket.create_connection((address, port), PATIENCE))
@@ -83,7 +89,7 @@ def http(address, port, host="shop", authority=None, headers=None, preface=b""):
 
 
 def dns(address, name):
-    """A query that succeeds with an address."""
+    """Returns a function that makes a DNS query and reports whether the response has an address."""
     labels = b"".join(bytes([len(label)]) + label.encode() for label in name.split("."))
     query = b"\0\1\1\0\0\1\0\0\0\0\0\0" + labels + b"\0\0\1\0\1"
 

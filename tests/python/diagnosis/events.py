@@ -1,4 +1,4 @@
-"""Events of ordinary operation, which must cause no finding. An event raises if it has not taken place as intended."""
+"""Normal operational events, which must not cause a finding. An event raises if it does not happen as intended."""
 
 import contextlib
 import dataclasses
@@ -14,9 +14,9 @@ from ..harness.applications import request
 from . import clients
 from .site import ENTRIES, HOST_NAME, HTTPS_PORT, Site, allow
 
-# Seconds of traffic after which weft takes a call as usual, and notices a change.
+# Seconds of traffic that weft needs to establish a baseline against which it detects changes.
 STEADY_SECONDS = 50
-# Findings are about the last minute, and agents report with a delay.
+# Findings cover the last minute. The extra seconds allow for delayed reports from agents.
 WINDOW_SECONDS = 75
 # The default of `limits.http_max_conns_per_client`.
 CONNECTIONS_MAX = 200
@@ -27,9 +27,10 @@ EVENTS = {}
 @dataclasses.dataclass
 class Event:
     happen: Callable[[Site], None]
-    # The place at which `weft check` runs, besides the server.
+    # The place where `weft check` runs in addition to the server.
     place: str
-    # Seconds after the event in which a finding is still true. 0: there must be none during the event either.
+    # Seconds after the event during which findings are tolerated. If 0, findings are not tolerated during the
+    # event either.
     grace: int
 
 
@@ -71,7 +72,7 @@ def agent_restart(site):
 
 @harmless("caller")
 def finished_job(site):
-    # An intention with the job's name would be about an unknown service before the job has run.
+    # Use a wildcard, because an intention for `job` would refer to an unknown service until the job starts.
     site.change_entry("server", "service-intentions", lambda entry: entry["Sources"].extend(allow({"Name": "*"})))
     stop = site.run_service("caller", "job", 9001, f"-upstream=api:{UPSTREAM_PORT}")
     client = clients.Client(site.machines["caller"], clients.http("127.0.0.1", UPSTREAM_PORT))
@@ -104,7 +105,7 @@ def send_and_close(site, payload, tls=None):
 
 
 def keep_sending(calls, seconds):
-    """Makes these calls in turn until the test ends, with so many seconds between them."""
+    """Makes these calls in rotation, `seconds` apart, until the test ends."""
     pause = [lambda: False] * (round(seconds / clients.INTERVAL) - 1)
     turns = itertools.cycle([turn for call in calls for turn in (call, *pause)])
     client = clients.Client(None, lambda: next(turns)())
@@ -141,7 +142,8 @@ def explicit_deny(site):
     site.change_entry(
         "server", "service-intentions", lambda entry: entry["Sources"].append({"Name": "crawler", "Action": "deny"})
     )
-    # Until the called proxy has the intention, the default policy would deny the calls, which is a finding.
+    # Wait until the callee's proxy has the intention. Before that, the default policy denies the calls, which
+    # causes a finding.
     time.sleep(3)
     until(clients.Client(site.machines["caller"], clients.http("127.0.0.1", UPSTREAM_PORT)).is_failing)
 

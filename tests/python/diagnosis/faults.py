@@ -1,6 +1,7 @@
-"""Faults as operators cause them, the places at which each can be, and what counts as its cause.
+"""Faults that operators cause, with the places where each can occur and its expected cause.
 
-A fault is a function of the site, a place, a path and a source of randomness. It returns a `Planted`."""
+A fault is a function that takes the site, a place, a path and a random generator, and returns a `Planted`.
+"""
 
 import dataclasses
 from collections.abc import Callable
@@ -9,26 +10,26 @@ from ..harness import until
 from .machine import APPLICATION_PORT, freeze
 from .site import API_PORT, HTTPS_PORT, MESH_PORT, PROXY_PORT, STOCK_PORT
 
-# By place: the service there that calls or is called.
+# The service that runs at each place.
 SERVICE = {"caller": "shop", "callee": "api", "gateway": "edge", "peer": "stock"}
 CALLED = ["callee call", "callee gateway", "peer peer"]
 CALLING = ["caller call", "caller peer", "gateway gateway"]
-# The fault, its place, and a path on which it may show.
+# Tuples of a fault, its place, and a path that it may affect.
 COMBINATIONS = []
-# By fault: a pattern for the first line of `weft check`.
+# For each fault, the pattern that the first line of `weft check` must match.
 FIRST_LINES = {}
 
 
 @dataclasses.dataclass
 class Planted:
     undo: Callable[[], object]
-    # Reason ids or steps, one of which is the first cause of a right explanation.
+    # Reason ids or step kinds. The first cause of a correct explanation must be one of them.
     causes: tuple[str, ...]
-    # Words in the summary or remedy of a right explanation.
+    # Words that the summary or remedy of a correct explanation must contain.
     words: tuple[str, ...] = ()
-    # The check that must find it from another machine.
+    # The check that must report the fault when `weft check` runs on another machine.
     finding: str = ""
-    # The remedy is a command, which takes the place of `undo`.
+    # Whether the suggested remedy is a command that must repair the fault.
     is_mended_by_remedy: bool = False
 
 
@@ -71,7 +72,7 @@ def blocked_entrance(site, place, path, _random):
     return Planted(site.machines[place].block("input", f"tcp dport {port} drop"), ("probe.local_port",), (str(port),))
 
 
-# Only the probe of `weft explain` measures packet loss. `weft check` names the call.
+# Only the probe of `weft explain` measures packet loss. `weft check` only reports the failing call.
 @at(*CALLED, first_line="api.*(without a response|connect|reached)")
 def lost_packets(site, place, path, random):
     undo = site.machines[place].block(
@@ -157,7 +158,7 @@ def wrong_application_port(site, place, _path, random):
 @at(*CALLED, first_line=r"10\.53\.0\.(37|1)\b")
 def wrong_address(site, place, path, random):
     name = "mesh" if path == "peer" else "api"
-    # Nobody has the first address; the second is that of a machine without such a proxy.
+    # The first address is unused. The second belongs to a machine that does not run this proxy.
     address = random.choice([site.machines[place].address + "7", site.machines["server"].address])
 
     def change(service):

@@ -1,8 +1,10 @@
 """Evaluates the output of `weft check` during a fault or a harmless event.
 
-With a fault, the first line must be about the cause, no command may have a placeholder, and the findings must end after the repair.
-An event must cause no finding. Each gets a new site, because findings compare the traffic with that of the minutes before.
-WEFT_SEED chooses the place and details of the faults in the group `mesh`."""
+For a fault, the first line must describe the cause, no suggested command may contain a placeholder, and the
+findings must clear after the repair. An event must not cause a finding. Each fault or event gets a new site,
+because findings compare current traffic with that of the preceding minutes.
+WEFT_SEED chooses the place and details of the faults in the group `mesh`.
+"""
 
 import argparse
 import concurrent.futures
@@ -20,7 +22,8 @@ from .faults import COMBINATIONS, FIRST_LINES
 from .gateway_faults import GATEWAY_FAULTS, Fault
 from .site import QUESTIONS, own_site
 
-# True warnings about every site: its API has no TLS, it has one server, and no resolver forwards to it.
+# Warnings that are expected on every site: the API has no TLS, there is only one server, and no resolver forwards
+# to weft.
 STANDING = ("agent.exposed", "servers.tolerance", "dns.resolver")
 PLACEHOLDER = re.compile(
     r"\b(ADDRESS|DESTINATION|DIR|DIRECTORY|FILE|GATEWAY|HOST|ID|KEY|KIND|NAME|NODE|PATH|PORT|REASON|ROUTE|SERVER|SERVICE|SOURCE|URL)\b"
@@ -33,7 +36,7 @@ SEED = int(os.environ.get("WEFT_SEED", "0"))
 def mesh_fault(plant):
     chance = random.Random(f"{SEED} {plant.__name__}")
     combinations = [(place, path) for fault, place, path in COMBINATIONS if fault is plant]
-    # `weft check` does not see into a peer.
+    # Avoid the peer if possible, because `weft check` cannot inspect a peered cluster.
     place, path = chance.choice([one for one in combinations if "peer" not in one] or combinations)
 
     def steps(site):
@@ -52,7 +55,7 @@ GROUPS = {"gateway": GATEWAY_FAULTS, "events": EVENTS, "mesh": MESH_FAULTS}
 
 
 def findings(*machines):
-    """By text: the remedy of each finding on these machines, except for the standing ones."""
+    """Returns the remedy of each finding on these machines, keyed by the finding's text. Omits `STANDING` warnings."""
     rows = [
         row
         for machine in machines
@@ -66,7 +69,7 @@ def findings(*machines):
 
 
 def poll(probe, is_wanted, seconds):
-    """Like `last_result`, with longer pauses: each `weft check` makes all agents report."""
+    """Like `last_result`, but polls less often, because each `weft check` requests a report from every agent."""
     end = time.monotonic() + seconds
     while not is_wanted(result := probe()) and time.monotonic() < end:
         time.sleep(PAUSE_SECONDS)
@@ -94,7 +97,7 @@ def examine_fault(site, name, report, is_quick):
     settle(site, report, is_quick)
     next(steps)
     began = time.monotonic()
-    # Calls outlast some of the other faults, and the seeded test evaluates their explanations.
+    # Only gateway faults always make calls fail. The seeded test evaluates the explanations of the other faults.
     is_outage = name in GATEWAY_FAULTS
     if is_outage:
         report.check("clients fail", last_result(site.clients[fault.path].is_failing), True)
@@ -120,7 +123,7 @@ def examine_fault(site, name, report, is_quick):
 
 
 def is_cause_first(fault, lines):
-    # The second line has the id of the check.
+    # Returns whether the first finding describes the fault. The finding's check id is on the second line.
     return not missing(fault.patterns, lines[0]) and not any(check in line for check in STANDING for line in lines[:2])
 
 
@@ -145,7 +148,7 @@ def examine_event(site, name, report, is_quick):
 def passes_here(weft, name, is_quick):
     report = Report(name)
     with own_site(weft) as site:
-        # Calls before the proxies are ready would be findings for a minute.
+        # Wait until the proxies are ready, because earlier calls would fail and cause findings for a minute.
         report.check(
             "findings of a new site", lasting_findings([site.machines["caller"], site.machines["gateway"]], SOON), []
         )

@@ -1,6 +1,7 @@
-"""Faults between a gateway and its clients. With each of them, no client is served.
+"""Faults between a gateway and its clients. Each fault makes all client requests fail.
 
-A fault is a generator of three steps, separated by `yield`: it prepares the site, plants the fault, and repairs it."""
+A fault is a generator with three steps, separated by `yield`: prepare the site, inject the fault, and repair it.
+"""
 
 import dataclasses
 from collections.abc import Callable, Iterator
@@ -16,10 +17,10 @@ GATEWAY_FAULTS = {}
 @dataclasses.dataclass
 class Fault:
     steps: Callable[[Site], Iterator[None]]
-    # A text is about the cause if it matches all these patterns.
+    # Patterns that a text must all match to count as a description of the cause.
     patterns: tuple[str, ...]
     path: str = "gateway"
-    # The place at which the commands run.
+    # The place where `weft check` and `weft explain` run.
     queried: str = "server"
 
 
@@ -65,7 +66,7 @@ def certificate_for_another_host(site):
     yield from replaced_certificate(site, host="blog.example")
 
 
-# The load balancer in front, which the client imitates
+# Faults of a load balancer in front of the gateway, simulated by the client
 
 
 @named_by("edge", "PROXY.protocol")
@@ -104,7 +105,7 @@ def load_balancer_stops_sending(site):
 
 @named_by("route", "blog")
 def route_of_another_team(site):
-    """A route with a host name wins over one without."""
+    """Another team's route takes over the traffic, because a route with a host name wins over a route without one."""
     api = site.api("server")
     site.run_service("caller", "blog", 9001, body="news")
     api.put("/config", {"Kind": "service-intentions", "Name": "blog", "Sources": allow({"Name": "edge"})})

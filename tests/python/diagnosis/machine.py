@@ -1,4 +1,4 @@
-"""A machine: an agent with a network, a firewall and a clock of its own."""
+"""A simulated machine: an agent with its own network namespace, firewall and clock."""
 
 import ctypes
 import json
@@ -21,7 +21,7 @@ def application(port, status=200, delay=0, body="yes"):
 
 
 class Machine:
-    """Gives an agent that has not started yet a machine of its own."""
+    """Isolates an agent on a simulated machine. The agent must not have started yet."""
 
     def __init__(self, agent):
         self.agent, self.node, self.address = agent, agent.node, agent.address
@@ -40,13 +40,13 @@ class Machine:
         agent.prefix = namespace.prefix
 
     def enter(self):
-        """Moves the calling thread into the machine's network."""
+        """Moves the calling thread into the machine's network namespace."""
         with open(self.network) as network:
             if ctypes.CDLL(None, use_errno=True).setns(network.fileno(), CLONE_NEWNET):
                 raise OSError(ctypes.get_errno(), "setns")
 
     def run(self, command, token=None):
-        """Exit code and output of a command of the operator, or of whoever has `token`."""
+        """Runs a shell command and returns its exit code and output. Uses the operator's token by default."""
         token = self.agent.api.token if token is None else token
         environment = {
             "PATH": self.agent.environment["PATH"],
@@ -77,7 +77,7 @@ class Machine:
         new.rename(self.clock)
 
     def block(self, hook, rule):
-        """Adds a rule of nftables, and returns the function that removes it."""
+        """Adds an nftables rule, and returns a function that removes it."""
         shell(
             f"nft 'add table inet fault; add chain inet fault rules {{ type filter hook {hook} priority 0; }};"
             f" add rule inet fault rules {rule}'",
@@ -96,7 +96,7 @@ class Machine:
             self.application.kill()
 
     def proxy_process(self):
-        """The id of the process that carries the agent's proxies."""
+        """Returns the id of the process that runs the agent's proxies."""
         for process in pathlib.Path("/proc").glob("[0-9]*"):
             try:
                 is_here = os.readlink(process / "ns/net") == os.readlink(self.network)
@@ -108,6 +108,6 @@ class Machine:
 
 
 def freeze(process_id):
-    """Stops a process, and returns the function that lets it go on."""
+    """Suspends a process, and returns a function that resumes it."""
     os.kill(process_id, signal.SIGSTOP)
     return lambda: os.kill(process_id, signal.SIGCONT)

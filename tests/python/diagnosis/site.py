@@ -1,4 +1,4 @@
-"""Two clusters from `weft init` on five machines, with a client on each path through them.
+"""A test site: two clusters created by `weft init` on five machines, with a client for each traffic path.
 
 outside -> edge (gateway) -> api (callee) <- shop (caller) -> stock (peer)
 """
@@ -41,7 +41,7 @@ LISTENER = {
     "Protocol": "http",
     "TLS": {"Certificates": [{"Kind": "inline-certificate", "Name": "shop"}]},
 }
-# By place: the entries of its cluster.
+# The config entries of each cluster, keyed by the place of its server.
 ENTRIES = {
     "server": [
         HTTP,
@@ -81,7 +81,7 @@ UPSTREAMS = [
     {"DestinationName": "api", "LocalBindPort": API_PORT},
     {"DestinationName": "stock", "DestinationPeer": "east", "LocalBindPort": STOCK_PORT},
 ]
-# By name: place and registration.
+# The place and registration of each service.
 SERVICES = {
     "shop": ("caller", with_sidecar("shop", Upstreams=UPSTREAMS)),
     "api": ("callee", with_sidecar("api")),
@@ -89,7 +89,7 @@ SERVICES = {
     "edge": ("gateway", {"Kind": "api-gateway", "Name": "edge", "Port": HTTPS_PORT}),
     "mesh": ("peer", {"Kind": "mesh-gateway", "Name": "mesh", "Port": MESH_PORT}),
 }
-# By path: the arguments of `weft explain`.
+# The arguments of `weft explain` for each path.
 QUESTIONS = {
     "call": "call shop api",
     "gateway": "call edge api",
@@ -100,7 +100,7 @@ QUESTIONS = {
 
 @dataclasses.dataclass
 class Certificates:
-    """A CA that the outside client trusts, and an intermediate CA that signs."""
+    """A root CA that the external client trusts, and an intermediate CA that signs the gateway's certificates."""
 
     folder: object
 
@@ -141,7 +141,7 @@ class Certificates:
         return root
 
     def entry(self, seconds_left=80 * 86_400, host=HOST_NAME, has_chain=True):
-        """The config entry with a new certificate for the gateway."""
+        """Returns a config entry with a new certificate for the gateway."""
         extensions = ["-addext", "basicConstraints=CA:FALSE", "-addext", f"subjectAltName=DNS:{host}"]
         earlier = ["faketime", "-f", f"-{90 * 86_400 - seconds_left}"]
         leaf, key = self.openssl(host, *self.signed_by("issuing"), *extensions, prefix=earlier)
@@ -156,9 +156,10 @@ class Certificates:
 
 @contextlib.contextmanager
 def own_site(weft):
-    """Starts this program again in namespaces of its own, and a site in them."""
+    """Re-executes this program in new Linux namespaces, and yields a site that runs in them."""
     in_own_network()
-    # libfaketime names its shared memory by process ids, which repeat in the namespaces of other sites.
+    # Use a private /dev/shm: libfaketime names its shared memory after process ids, which repeat across the PID
+    # namespaces of concurrent sites.
     subprocess.run(["mount", "-t", "tmpfs", "tmpfs", "/dev/shm"], check=True)
     with tempfile.TemporaryDirectory(prefix="weft-diagnosis-", ignore_cleanup_errors=True) as name:
         folder = pathlib.Path(name)
@@ -171,12 +172,12 @@ def own_site(weft):
 
 
 class Site:
-    """`machines` by place and `clients` by path. It all ends with the namespaces of the test."""
+    """Holds `machines` by place and `clients` by path. All processes end with the test's namespaces."""
 
     def __init__(self, folder):
         create_lan(f"{NETWORK}.254")
         places = {"s1": 1, "caller": 2, "callee": 3, "gateway": 4}
-        # As in the packages, proxies and services outlast a restart of the agent.
+        # As in packaged installations, proxies and service registrations survive a restart of the agent.
         settings = {"proxy": {"in_process": False}, "leave_on_terminate": False}
         self.west = Cluster(
             folder, "west", {name: f"{NETWORK}.{number}" for name, number in places.items()}, **settings
@@ -231,7 +232,7 @@ class Site:
         return self.api("peer" if place == "peer" else "server")
 
     def register(self, name, change=lambda _: None):
-        """Registers a service with a token of least rights. `change`: alters the registration."""
+        """Registers a service with a least-privilege token. `change` may modify the registration first."""
         place, registration = copy.deepcopy(SERVICES[name])
         change(registration)
         if name not in self.tokens:
@@ -289,7 +290,7 @@ class Site:
         api.send("DELETE", f"/acl/token/{token['AccessorID']}")
 
     def change_entry(self, place, kind, change):
-        """Alters the entry of this kind, and returns the function that restores it."""
+        """Applies `change` to the config entry of this kind, and returns a function that restores the original."""
         original = next(entry for entry in ENTRIES[place] if entry["Kind"] == kind)
         entry = copy.deepcopy(original)
         change(entry)
@@ -297,5 +298,5 @@ class Site:
         return lambda: self.api(place).put("/config", original)
 
     def failing_paths(self, seconds):
-        """The paths whose calls do not all succeed within this time."""
+        """Waits up to `seconds` for all calls to succeed, and returns the paths that still fail."""
         return last_result(lambda: [path for path, client in self.clients.items() if not client.is_well()], [], seconds)

@@ -13,7 +13,7 @@ TEST = re.compile(r"`([^`]+)::(\w+)`")
 
 
 def is_test(file, function):
-    """Whether the file has a test function of this name. Other attributes may stand between `#[test]` and the function."""
+    """Returns whether the file has a test with this name. Other attributes may follow `#[test]`."""
     path = ROOT / file
     pattern = rf"#\[(?:tokio::)?test\b[^\n]*\n(?:\s*#\[[^\n]*\n)*\s*(?:async )?fn {function}\("
     if path.suffix == ".py":
@@ -22,7 +22,7 @@ def is_test(file, function):
 
 
 def table_rows(path, heading):
-    """The second column of the tables after a heading, by their first column."""
+    """Returns the second column of the tables after a heading, keyed by the first column."""
     section = path.read_text().partition(f"\n## {heading}\n")[2]
     rows = [line.strip("|").split("|") for line in section.splitlines() if line.startswith("| ")]
     return {row[0].strip(): row[1].strip() for row in rows if row[0].strip() != "Feature"}

@@ -23,12 +23,12 @@ READING_WEFT_COMMAND = re.compile(
     r"|operator (?:autopilot state|raft list-peers)|peering (?:list|read)|proxy status|rtt|services (?:list|imported-services)|stat|status"
     r")(?: |$)"
 )
-# A GET request from within a pod.
+# Matches a kubectl command that makes a GET request from within a pod.
 READING_KUBECTL_COMMAND = re.compile(r"-n \S+ exec \S+ -- wget -qO- http://\S+")
 
 
 def only_reads(words: list[str]) -> bool:
-    """Whether a simple command changes nothing."""
+    """Returns whether a simple shell command is read-only."""
     program, *arguments = words[1:] if words[0] in ("!", "command") else words
     if program == "weft":
         return READING_WEFT_COMMAND.match(" ".join(arguments)) is not None
@@ -59,7 +59,7 @@ def is_read_only_condition(condition: str) -> bool:
 
 
 def forbidden_lines(script: str, is_last_block: bool) -> list[str]:
-    """The lines of a hidden block that neither wait nor clean up."""
+    """Returns the lines of a hidden block that neither wait nor clean up."""
 
     def is_permitted(line: str) -> bool:
         if loop := WAIT_LOOP.fullmatch(line):

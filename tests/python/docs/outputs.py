@@ -34,7 +34,7 @@ class SampleOutput:
 
     @staticmethod
     def parse(text: str, options: str) -> "SampleOutput":
-        """`options` is the part of the marker after `output`. Raises ValueError for an unknown option."""
+        """Parses a sample. `options` is the marker's text after `output`. Raises ValueError for an unknown option."""
         sample = SampleOutput(text)
         for option in filter(None, (option.strip() for option in options.split("; "))):
             if option == "any order":
@@ -58,7 +58,7 @@ class SampleOutput:
         return re.fullmatch(pattern, "".join(line + "\n" for line in actual)) is not None
 
     def problem(self) -> str | None:
-        """Why a comparison with this sample would verify nothing."""
+        """Returns why a comparison with this sample would verify nothing, or None if the sample is usable."""
         shown = [line for line in self.text.splitlines() if line.strip() not in ("", OMITTED_LINES)]
         if not shown:
             return "the output block shows no line"

@@ -1,6 +1,7 @@
-"""Checks that every figure in the README is in bench/RESULTS.md, written in the same way.
+"""Checks that every number in the README also appears in bench/RESULTS.md, in the same format.
 
-The figures of a table row must all be in one line of the results. A duration in minutes must also have its unit there.
+All numbers of a table row must appear on a single line of the results. A duration in minutes must appear with
+its unit.
 """
 
 import pathlib
@@ -11,7 +12,7 @@ from collections.abc import Iterator
 ROOT = pathlib.Path(__file__).resolve().parents[3]
 FENCE = re.compile(r"^```.*?^```$", re.MULTILINE | re.DOTALL)
 SHELL_COMMENT = re.compile(r" # (.*)")
-# Hidden blocks, inline code, addresses, and versions that are not results.
+# Matches text whose numbers are not benchmark results: hidden blocks, inline code, URLs and versions.
 NO_RESULT = re.compile(r"<!--.*?-->|`[^`]*`|\]\([^)]*\)|<http[^>]*>|Rust [\d.]+|Apache-2\.0|HTTP/[\d.]+", re.DOTALL)
 FIGURE = re.compile(r"(?<![\w.,])\d+(?:[.,]\d+)*(?: minutes)?")
 
@@ -21,7 +22,7 @@ def figures(text: str) -> set[str]:
 
 
 def problems(readme: str, results: str) -> Iterator[str]:
-    # Of a code block, only the comments are prose.
+    # In code blocks, check only the comments.
     prose = NO_RESULT.sub("", FENCE.sub(lambda block: "\n".join(SHELL_COMMENT.findall(block[0])), readme))
     if not figures(prose):
         yield "the README has no figures: it has another form than this check expects"

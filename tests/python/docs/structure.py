@@ -1,4 +1,7 @@
-"""Checks the structure and the length of the guide's task pages, and the hidden and output blocks of all pages. Runs no page."""
+"""Checks the structure and length of the guide's task pages, and the hidden and output blocks of all pages.
+
+Does not run any page's commands.
+"""
 
 import re
 import sys

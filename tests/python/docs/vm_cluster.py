@@ -1,7 +1,8 @@
-"""Runs the tutorial for virtual machines as it is displayed, and counts its commands and files.
+"""Runs the virtual machine tutorial exactly as readers see it, and counts its commands and files.
 
-tests/vm-cluster.sh starts this module on the workstation of seven simulated machines. In the tutorial, a ```bash block
-runs, a ```text block shows the output of the block above, and a ```hcl block is a file that the reader writes.
+tests/vm-cluster.sh simulates seven machines and starts this module on the workstation. In the tutorial, a
+```bash block is executed, a ```text block shows the output of the preceding block, and a ```hcl block is a file
+that the reader writes.
 """
 
 import pathlib
@@ -22,7 +23,7 @@ PROGRAMS = {"weft", "scp", "systemd-run"}
 
 
 def command_name(line: str) -> tuple[str, ...]:
-    """The program and its subcommand. Refuses a line that hides a second command or a wait."""
+    """Returns a line's program and subcommand. Rejects a line that contains a second command or a wait loop."""
     assert not re.search(r"[;|&`]|\$\(", line), f"more than one command: {line}"
     words = shlex.split(line)
     program, *arguments = words[2:] if words[0] == "ssh" else words
@@ -31,7 +32,7 @@ def command_name(line: str) -> tuple[str, ...]:
 
 
 def check_counts(text: str) -> None:
-    """A block counts as one command if all its lines run the same command for different machines."""
+    """Checks the tutorial's size limits. A block that runs the same command for several machines counts once."""
     steps = text[: text.index("\n## Verify")]
     blocks = BLOCK.findall(steps)
     commands = [body for language, body in blocks if language == "bash"]

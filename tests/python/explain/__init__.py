@@ -1,1 +1,1 @@
-"""Faults in a running mesh, and what `weft explain` finds."""
+"""Tests that `weft explain` finds faults in a running mesh."""

@@ -1,8 +1,10 @@
-"""Plants each fault of `faults.py` in a running mesh, and compares the answer of `weft explain` with what is wrong.
+"""Injects each fault of `faults.py` into a running mesh, and checks that `weft explain` reports its cause.
 
     python3 -m tests.python.explain WEFT [WORD...]   WORD: only faults whose name or question contains one of these
 
-The agents and applications use 127.0.92.0/24. Prints a line per fault. The exit code is 1 if a cause is not found."""
+The agents and applications use 127.0.92.0/24. Prints one line per fault, and exits with 1 if a cause is not
+found.
+"""
 
 import asyncio
 import json
@@ -19,7 +21,7 @@ QUESTIONS_AT_ONCE = 4
 
 
 class Examiner:
-    """Asks the questions, a few at a time, and notes which causes are found."""
+    """Runs `weft explain` for a few faults at a time, and records which causes it finds."""
 
     def __init__(self, mesh):
         self.mesh = mesh
@@ -27,7 +29,7 @@ class Examiner:
         self.found = set()
 
     async def examine(self, lost):
-        """The faults that are there when the node `lost` has failed."""
+        """Examines the faults that need the node `lost` to be down, or no node if `lost` is empty."""
         faults = [fault for fault in self.mesh.faults if fault.lost == lost]
         await asyncio.gather(*[self.examine_one(fault) for fault in faults])
 
@@ -46,13 +48,17 @@ class Examiner:
             print(f"ok    {fault.name}: {answer['Summary']}", flush=True)
 
     async def call_and_ask(self, fault):
-        """Checks, reports and diagnostics need some seconds to show a fault, during which clients go on calling."""
+        """Makes the fault's calls and runs `weft explain`.
+
+        The calls are repeated on every attempt, because checks, reports and diagnostics take seconds to show a
+        fault.
+        """
         if fault.calls:
             await self.mesh.call(fault)
         return await self.ask(fault)
 
     async def ask(self, fault):
-        """The explanation, or an object with the error."""
+        """Runs `weft explain` and returns its parsed output, or a dictionary with the error."""
         _, output = await self.mesh.agents[fault.asking_node].run(f"weft explain {fault.question} -o json")
         try:
             return json.loads(output)
@@ -60,7 +66,7 @@ class Examiner:
             return {"error": output}
 
     async def repair(self, fault, remedy):
-        """Runs the remedy. Returns why that does not help; empty: the calls succeed."""
+        """Runs the remedy. Returns an empty string if the calls then succeed, and otherwise the problem."""
         code, output = await self.mesh.server.run(remedy)
         if code:
             return f"the remedy ends with {code}: {output}"
@@ -73,7 +79,7 @@ def succeeds(statuses):
 
 
 def causes(answer):
-    """The first cause: the id of its step, and the reason id."""
+    """Returns the step id and the reason id of the explanation's first cause."""
     steps = answer.get("Steps", [])
     return {answer.get("Cause")} | {step["Reason"] for step in steps if step["ID"] == answer["Cause"]}
 
@@ -93,7 +99,7 @@ def described(fault, answer):
 
 
 async def examine_all(mesh):
-    """Names of the faults whose cause is found."""
+    """Injects and examines all faults. Returns the names of the faults whose cause was found."""
     examiner = Examiner(mesh)
     await mesh.plant()
     if "c1" in mesh.agents:

@@ -1,20 +1,20 @@
-"""Faults that users of service meshes have, and what `weft explain` must say about each."""
+"""Common faults in service meshes, and what `weft explain` must report for each."""
 
 from ..harness.applications import answers, closes, expects_tls, speaks_resp
 from .planting import ADDRESSES, Calls, Fault, Service
 
 UNUSED = 7_000  # A port at which nothing listens.
-TAKEN = 21_900  # Ports that another program has.
+TAKEN = 21_900  # The first of the ports that another program occupies.
 OTHER = "127.0.92.9"  # An address without an agent.
 
 
 def sidecar(**proxy):
-    """Changes of a sidecar's `proxy`."""
+    """Returns a partial service definition that sets fields of the sidecar's `proxy`."""
     return {"connect": {"sidecar_service": {"proxy": proxy}}}
 
 
 def caller(name, *upstreams, **more):
-    """A service of which `shop` knows nothing, with its own upstreams."""
+    """Returns a calling service that has its own upstreams and is not an upstream of `shop`."""
     return Service(name, definition=sidecar(upstreams=list(upstreams)), upstream=None, sources=(), **more)
 
 
@@ -23,7 +23,7 @@ def upstream(name, port, **more):
 
 
 def check(**more):
-    """An HTTP check of the application, which has passed before."""
+    """Returns the definition of an HTTP check of the application, which starts as passing by default."""
     usual = {"http": "http://{address}:{port}/health", "interval": "1s", "status": "passing"}
     return {"check": usual | more}
 
@@ -37,7 +37,7 @@ def protocol(name, value):
 
 
 def api_only(prefix="/api"):
-    """`shop` may only read below a path."""
+    """Returns intention sources that allow `shop` only GET requests under `prefix`."""
     permission = {"Action": "allow", "HTTP": {"PathPrefix": prefix, "Methods": ["GET"]}}
     return ({"Name": "shop", "Permissions": [permission]},)
 
@@ -90,7 +90,7 @@ FAULTS = [
         "proxy.listen",
         "a different local_bind_port for the upstream labels of scanner",
         (Service("labels"), caller("cashier", upstream("labels", 6_900), node="c3")),
-        # The proxy that is ready first keeps the port.
+        # Wait until the proxy of `cashier` listens, because the first proxy to bind the port keeps it.
         listening=(("c3", 6_900),),
         requests=(
             (
@@ -529,7 +529,8 @@ FAULTS = [
             Service("gallery"),
             Service("gallery", answers(status=500), definition={"id": "gallery-2"}, upstream=None, sources=()),
         ),
-        # The default policy may avoid the instance before it has failed often enough to be named.
+        # Use round robin, because the default policy may avoid the instance before it has failed often enough to
+        # be reported.
         (entry("service-resolver", "gallery", LoadBalancer={"Policy": "round_robin"}),),
         calls=Calls(count=10),
         repairs=True,

@@ -1,4 +1,4 @@
-"""A mesh on loopback in which faults are planted."""
+"""A mesh on loopback addresses into which faults are injected."""
 
 import asyncio
 import functools
@@ -10,8 +10,8 @@ from .planting import ADDRESSES, CALLER, SERVER, Service
 APPLICATIONS_FROM, UPSTREAMS_FROM = 9_000, 5_000
 CALL_SECONDS_MAX = 5
 TOKEN = "5f0c1d52-93c1-4d0e-8c6c-2a4e7a1b9f10"
-# As in a cluster that `weft init` has created, services may not call each other without an intention. The proxies run
-# within the agent, so that they end with it.
+# As in a cluster created by `weft init`, calls without an intention are denied. The proxies run inside the agent
+# process, so that they exit with it.
 SETTINGS = {
     "acl": {
         "enabled": True,
@@ -41,7 +41,7 @@ class Mesh:
             agent.kill()
 
     async def plant(self):
-        """Starts the applications and the agents with their services, and does what else belongs to the faults."""
+        """Starts the applications and agents, and then injects the faults through config entries and API requests."""
         definitions = await self.start_applications()
         for node, port in [taken for fault in self.faults for taken in fault.taken]:
             await self.listen(accepts, ADDRESSES[node], port)
@@ -57,10 +57,10 @@ class Mesh:
         await asyncio.gather(*[self.send_requests(fault) for fault in self.faults])
 
     async def start_applications(self):
-        """Returns the definitions of the services by node."""
+        """Starts the applications and returns the service definitions, keyed by node."""
         definitions = {node: [] for node in self.agents}
         upstreams = []
-        # The loop fills the list of upstreams, and ends with the caller.
+        # The loop below fills `upstreams`. The caller is defined last, when the list is complete.
         proxy = {"upstreams": upstreams}
         caller = Service(CALLER, definition={"connect": {"sidecar_service": {"proxy": proxy}}}, upstream=None)
         for number, service in enumerate([*self.services, caller]):
@@ -74,7 +74,7 @@ class Mesh:
         return definitions
 
     async def listen(self, behaviour, address, port):
-        # Without a reference, a listener ends.
+        # Keep a reference, so that the listener is not garbage-collected.
         self.listeners.append(await start(behaviour, address, port))
 
     async def write_entries(self, fault):
@@ -94,14 +94,14 @@ class Mesh:
             response = await self.agents[node].put(path.format_map(response), body)
 
     async def is_ready(self):
-        """All nodes are there, and the proxies beside `shop` use the newest configuration."""
+        """Returns whether all nodes have joined and the server's proxies have applied the latest configuration."""
         nodes = await self.server.get("/catalog/nodes") or []
         proxies = await self.server.get("/agent/connect/proxies") or []
         is_current = all(proxy["Index"] == proxy["AppliedIndex"] for proxy in proxies)
         return len(nodes) == len(self.agents) and proxies and is_current
 
     async def crash(self, node):
-        """Kills an agent whose services are in the catalog. The leader may add the node before the agent adds these."""
+        """Kills an agent once its services are in the catalog, which may be later than the node itself."""
         agent = self.agents[node]
         services = set(await agent.get("/agent/services"))
         await reach(f"registration of {sorted(services)}", lambda: self.services_in_catalog(node), services)
@@ -115,7 +115,7 @@ class Mesh:
         return checks and checks[0]["Status"] == "critical"
 
     async def call(self, fault):
-        """Status of each response to the calls of a fault; 0: there was none."""
+        """Makes the fault's calls and returns the status of each response, or 0 if there was no response."""
         name, calls = fault.services[0].name, fault.calls
         payload = calls.payload or request(calls.line, {"X-Request-Id": f"{name}-request"})
         sent = [send(self.server.address, self.ports[name], payload, CALL_SECONDS_MAX) for _ in range(calls.count)]

@@ -1,4 +1,4 @@
-"""What a fault consists of."""
+"""Data classes that describe a fault."""
 
 import dataclasses
 
@@ -13,51 +13,52 @@ CALLER = "shop"
 
 @dataclasses.dataclass
 class Service(harness.Service):
-    """A service with its application. Without changes it works, and `shop` can call it."""
+    """A service and its application. With the defaults, the service works and `shop` can call it."""
 
-    # Behaviour of the application; None: it does not run.
+    # The application's behaviour, or None if the application is not running.
     application: object = dataclasses.field(default_factory=answers)
     # Sources of the service's intentions.
     sources: tuple = ({"Name": CALLER, "Action": "allow"},)
-    # Where the application listens, if not at the address of its agent.
+    # The application's listen address. Defaults to the address of its agent.
     address: str = ""
     node: str = SERVER
 
 
 @dataclasses.dataclass
 class Calls:
-    """Requests of `shop` to the first service of a fault."""
+    """The requests that `shop` sends to the first service of a fault."""
 
     line: str = "GET /"
     count: int = 1
-    # Sent instead of an HTTP request.
+    # Raw bytes to send instead of an HTTP request.
     payload: bytes = b""
 
 
 @dataclasses.dataclass
 class Fault:
-    """A fault, a question about it, and what the explanation must contain."""
+    """A fault, the `weft explain` arguments that diagnose it, and what the explanation must contain."""
 
     name: str
     # Arguments of `weft explain`.
     question: str
-    # The first cause: a reason id, or the id of a step.
+    # The expected first cause, as a reason id or a step id.
     cause: str
-    # A part of the remedy.
+    # Text that the remedy must contain.
     remedy: str
     services: tuple[Service, ...] = ()
     entries: tuple[dict, ...] = ()
-    # A part of the first sentence, if the cause alone does not name the fault.
+    # Text that the summary must contain, if the cause alone does not identify the fault.
     summary: str = ""
     calls: Calls | None = None
-    # API requests to the server's agent or another one: path, body, node. `{ID}` is that of the previous response.
+    # API requests that inject the fault, as (path, body, node). `{ID}` in a path is replaced with the ID from the
+    # previous response.
     requests: tuple[tuple, ...] = ()
-    # Nodes and ports at which a proxy listens before these are sent.
+    # The (node, port) pairs on which a proxy must listen before `requests` are sent.
     listening: tuple[tuple[str, int], ...] = ()
-    # Nodes and ports that another program has.
+    # The (node, port) pairs that another program occupies.
     taken: tuple[tuple[str, int], ...] = ()
-    # The remedy is a command, after which the calls succeed.
+    # Whether the remedy is a command after which the calls must succeed.
     repairs: bool = False
-    # The node that has failed when the question is asked, and the node where it is asked.
+    # `lost` is the node that must be down when `weft explain` runs. `asking_node` is the node on which it runs.
     lost: str = ""
     asking_node: str = SERVER

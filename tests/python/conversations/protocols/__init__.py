@@ -1,11 +1,13 @@
 """Clients and servers of each protocol, which perform the steps of a conversation.
 
-A module has `connect(address, head)`, which returns the client's end of a stream, and `serve(listener, accept)`, which calls
-`accept` with the server's end of each new stream. An end has a method for each action, and these:
+Each module has `connect(address, head)`, which returns the client's end of a stream, and `serve(listener,
+accept)`, which calls `accept` with the server's end of each new stream. An end has one method per action, and
+also these methods:
 
-    read()        the next bytes of data, or a text for anything else: a head, the end, an error
-    read_abort()  a text for how the peer's reset or crash appears
-    close()       releases the end after the conversation"""
+    read()        returns the next bytes of data, or a string that describes a head, the end or an error
+    read_abort()  returns a string that describes how the peer's reset or crash was observed
+    close()       releases the end after the conversation
+"""
 
 from . import grpc_calls, http1, http2, tcp, websocket
 

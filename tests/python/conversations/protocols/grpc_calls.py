@@ -1,4 +1,7 @@
-"""Streaming calls with grpcio. It hides its sockets, so its connections pass through a relay, which a crash closes."""
+"""Streaming gRPC calls with grpcio.
+
+grpcio does not expose its sockets, so connections pass through a relay, which is closed to simulate a crash.
+"""
 
 import asyncio
 import contextlib
@@ -9,7 +12,7 @@ import grpc
 from . import tcp
 from .heads import HEADERS, PATH, TRAILERS, summary
 
-# Without probes the windows stay small, so that a paused reader soon blocks its sender.
+# Disabling BDP probes keeps the flow-control windows small, so that a paused reader soon blocks its sender.
 OPTIONS = [
     ("grpc.http2.bdp_probe", 0),
     ("grpc.enable_retries", 0),
@@ -72,7 +75,7 @@ class GrpcClientEnd:
         with contextlib.suppress(grpc.RpcError):
             if (message := await self.call.read()) is not grpc.aio.EOF:
                 return message
-        # Other details are the library's or a proxy's description of an error.
+        # Ignore any other details: they are error texts from grpcio or a proxy, and may differ between paths.
         details = " with the server's details" if await self.call.details() == DETAILS else ""
         return summary(f"end {(await self.call.code()).name}{details}", await self.call.trailing_metadata())
 

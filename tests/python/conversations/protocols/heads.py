@@ -9,7 +9,10 @@ TRAILERS = (("x-test-trailer", "last"),)
 
 @dataclasses.dataclass
 class MessageHead:
-    # How the body ends: there is `none`, it has a `length`, it is a `stream` of chunks or frames, or lasts until `close`.
+    # The head of a request or response.
+    #
+    # `framing` is `none` (no body), `length` (Content-Length), `stream` (chunks or frames) or `close` (the body
+    # ends when the connection closes).
     framing: str
     length: int
     content_type: str
@@ -24,7 +27,10 @@ class MessageHead:
 
 
 def summary(title, fields):
-    """The title with the application's own fields. Proxies may add others, and change the order of different names."""
+    """Returns `title` followed by the application's own header fields, sorted by name.
+
+    Proxies may add other fields, and may reorder fields with different names.
+    """
     fields = [[part.decode() if isinstance(part, bytes) else part for part in field] for field in fields or ()]
     own = [(name, value) for name, value in fields if name.startswith("x-test-") or name == "content-type"]
     return title + "".join(f" [{name}: {value}]" for name, value in sorted(own, key=lambda field: field[0]))

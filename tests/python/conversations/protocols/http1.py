@@ -1,4 +1,7 @@
-"""HTTP/1.1, also for server-sent events. h11 parses; messages are written here, because h11 would choose their framing."""
+"""HTTP/1.1, including server-sent events.
+
+h11 only parses. Messages are serialized by hand, because h11 would choose their framing itself.
+"""
 
 import asyncio
 

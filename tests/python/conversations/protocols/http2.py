@@ -1,4 +1,7 @@
-"""HTTP/2 with the library h2. A stream's window opens only when its data is read, and the connection's is never the limit."""
+"""HTTP/2 with the h2 library.
+
+A stream's window is replenished only when its data is read. The connection's window is too large to be a limit.
+"""
 
 import asyncio
 import contextlib
@@ -17,7 +20,7 @@ WINDOW_UPDATE_BYTES = 16_384
 
 class Http2Connection:
     def __init__(self, transport, accept=None):
-        """`accept`: receives the streams of a server; a client has none."""
+        """On a server, `accept` is called with each new stream. On a client, it is None."""
         self.transport, self.accept, self.streams = transport, accept, {}
         self.state = h2.connection.H2Connection(
             h2.config.H2Configuration(client_side=not accept, header_encoding="ascii")
@@ -48,7 +51,7 @@ class Http2Connection:
                 self.has_output.set()
                 self.has_input.set()
         except h2.exceptions.ProtocolError as error:
-            # The library also accepts no frame after a graceful GOAWAY.
+            # h2 also raises this error for any frame that follows a graceful GOAWAY.
             observation = f"GOAWAY or protocol error: {error}"
         self.is_lost = True
         self.has_input.set()
@@ -91,7 +94,7 @@ class Http2End:
 
     @contextlib.contextmanager
     def writing(self):
-        """The state of the connection, for calls that produce frames."""
+        """Yields the h2 connection state, and then wakes the task that writes the queued frames."""
         if self.is_reset or self.connection.is_lost:
             raise ConnectionError
         try:

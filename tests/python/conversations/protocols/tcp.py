@@ -1,4 +1,4 @@
-"""TCP on plain sockets, which read only on demand and distinguish an end from a reset."""
+"""TCP on plain sockets, which read only on demand and distinguish EOF from a reset."""
 
 import asyncio
 import contextlib
@@ -35,7 +35,7 @@ class TcpEnd:
     async def read_abort(self):
         if not self.has_ended:
             return await self.read()
-        # After a half-close, only a write shows that the peer is gone.
+        # After a half-close, only a failed write reveals that the peer is gone.
         with contextlib.suppress(ConnectionError):
             while True:
                 await self.send(b".")
@@ -62,7 +62,7 @@ async def serve(listener, accept):
 
 
 async def cancel(*tasks):
-    """Ends tasks that use a socket. That must precede its closing, after which another socket gets its number."""
+    """Cancels tasks and waits for them. Call this before closing their socket, whose descriptor may be reused."""
     for task in tasks:
         task.cancel()
     await asyncio.gather(*tasks, return_exceptions=True)

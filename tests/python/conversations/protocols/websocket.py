@@ -32,7 +32,7 @@ class WebSocketEnd:
         while (event := next(self.state.events(), None)) is None:
             data = await self.connection.read()
             if isinstance(data, str):
-                # Applications get the close code 1006 for both an end and a reset.
+                # Applications see close code 1006 for both EOF and a reset, so do not distinguish them.
                 return "connection lost"
             self.state.receive_data(data)
         match event:
