@@ -1,9 +1,10 @@
-"""The application and the client of a host, and the verdict on what the client saw.
+"""The application and the client that run on each host, and the check of the client's results.
 
 traffic.py serve                  answers each connection with the name of the host
-traffic.py call                   resolves and calls `api` 20 times a second; prints the time, the kind and the result of each
+traffic.py call                   resolves and calls `api` 20 times a second; prints each time, kind and result
 traffic.py once                   calls once
-traffic.py judge CALLS SWITCHES   fails if a request failed outside the switches of its host, each a line with two times
+traffic.py judge CALLS SWITCHES   fails if a request failed while its host was not being switched over;
+                                  each line of SWITCHES has a start time, an end time and a name
 """
 
 import pathlib

@@ -1,1 +1,4 @@
-"""The tests that are written in Python. Run each from the root of the repository: `python3 -m tests.python.explain WEFT`."""
+"""System tests written in Python.
+
+Run each from the root of the repository, for example `python3 -m tests.python.explain WEFT`.
+"""

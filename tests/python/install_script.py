@@ -1,8 +1,9 @@
-"""Tests tools/install.sh and tools/release-macos.sh with stand-in programs, and with servers on loopback addresses.
+"""Tests tools/install.sh and tools/release-macos.sh with stub programs and with servers on loopback addresses.
 
     python3 -B -m tests.python.install_script [-k PATTERN]
 
-Needs dash, busybox, curl, wget, shasum, bsdtar and openssl. The script's PATH has only the programs of one `Toolset`.
+Needs dash, busybox, curl, wget, shasum, bsdtar and openssl. The script's PATH contains only the programs of one
+`Toolset`.
 """
 
 import contextlib
@@ -43,7 +44,7 @@ UTILITIES = (
     "sed",
     "tail",
 )
-# The script trusts plain HTTP only from 127.0.0.1, so this loopback address stands in for another host.
+# The script accepts plain HTTP only from 127.0.0.1, so this loopback address acts as a remote host.
 OTHER_HOST = "127.0.0.2"
 
 
@@ -99,7 +100,10 @@ def write_release(folder, body=None, program_name="weft"):
 
 
 class ReleaseHandler(http.server.BaseHTTPRequestHandler):
-    """Serves the test's release at /files. /moved redirects to `server.location`; /stalled and /cut send half of a tarball."""
+    """Serves the test's release at /files.
+
+    /moved redirects to `server.location`. /stalled and /cut send only half of the tarball.
+    """
 
     def do_GET(self):
         self.server.requests.append(self.path)
@@ -136,7 +140,8 @@ class InstallScriptTest(unittest.TestCase):
         cls.certificate, cls.key = folder / "certificate.pem", folder / "key.pem"
         command = "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=test -addext subjectAltName=DNS:localhost"
         subprocess.run([*command.split(), "-out", cls.certificate, "-keyout", cls.key], check=True, capture_output=True)
-        # A handled signal gets its default action in a child. An ignored one, as in a background job, could not be trapped.
+        # The script could not trap a signal that it inherits as ignored, as happens in a background job. Install
+        # a handler instead, because a child process resets handled signals to their default action.
         for number in (signal.SIGHUP, signal.SIGINT):
             if signal.getsignal(number) == signal.SIG_IGN:
                 signal.signal(number, lambda *_: None)
@@ -176,7 +181,7 @@ class InstallScriptTest(unittest.TestCase):
         }
 
     def start(self, arguments, toolset, script=None):
-        """Starts the script on standard input, as `curl | sh -s --` does."""
+        """Starts a shell that reads the script from standard input, as `curl | sh -s --` does."""
         path = self.top / f"path-{hash(toolset)}"
         if not path.exists():
             path.mkdir()
@@ -359,7 +364,8 @@ class InstallScriptTest(unittest.TestCase):
 
     def test_replaces_a_running_program(self):
         self.directory.mkdir(parents=True)
-        # The kernel refuses writes to a running executable, but not to a running script.
+        # Use a real binary, because the kernel refuses writes to a running executable but not to a running
+        # script.
         shutil.copy(find_program("dash"), self.directory / "weft")
         with subprocess.Popen(
             [self.directory / "weft"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True

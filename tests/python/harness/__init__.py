@@ -1,4 +1,7 @@
-"""Starts agents and clusters for tests, and calls them as their users do. `Cluster` has the production profile by default."""
+"""Starts agents and clusters for tests, and accesses them through the API and the CLI.
+
+`Cluster` uses the production profile by default.
+"""
 
 from .agent import Agent
 from .cluster import Cluster

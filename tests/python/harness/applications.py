@@ -1,4 +1,4 @@
-"""Small applications with a behaviour, and requests to them."""
+"""Small test applications, each with a fixed behaviour, and helpers that send requests to them."""
 
 import asyncio
 import contextlib
@@ -7,7 +7,7 @@ HEAD_BYTES_MAX = 64 * 1024
 
 
 def answers(status=200, delay=0.0, health=200, health_delay=0.0):
-    """An HTTP/1.1 server. `/health`, which checks call, has a status and a delay of its own."""
+    """Returns an HTTP/1.1 handler. The status and delay of the health check path `/health` are set separately."""
 
     async def serve(reader, writer):
         while head := await read_head(reader):
@@ -26,26 +26,26 @@ async def accepts(reader, _writer):
 
 
 async def closes(reader, _writer):
-    """Accepts a request, and closes the connection as if it had crashed."""
+    """Reads a request and closes the connection without a response, like an application that has crashed."""
     await read_head(reader)
 
 
 async def expects_tls(reader, writer):
-    """Answers plain text with the alert of a TLS server, and closes the connection."""
+    """Responds to plain text with a TLS alert, and closes the connection."""
     await reader.read(1)
     writer.write(b"\x15\x03\x03\x00\x02\x02\x46")
     await writer.drain()
 
 
 async def speaks_resp(reader, writer):
-    """Answers like a Redis server, whatever it receives."""
+    """Responds to every line with a Redis error."""
     while await reader.readline():
         writer.write(b"-ERR unknown command\r\n")
         await writer.drain()
 
 
 async def read_head(reader):
-    """The head of the next request; empty at the end of the connection."""
+    """Returns the head of the next request, or empty bytes at the end of the connection."""
     try:
         return await reader.readuntil(b"\r\n\r\n")
     except asyncio.IncompleteReadError:
@@ -53,8 +53,8 @@ async def read_head(reader):
 
 
 async def start(behaviour, address, port, tls=None):
-    """Starts an application, which ends when the result is closed. `tls`: the context of a server with TLS."""
-    # Without a reference, a task may end early.
+    """Starts an application and returns its server, which the caller closes. `tls` is an optional SSL context."""
+    # Holds a reference to each task, because asyncio may garbage-collect a task that has none.
     connections = set()
 
     async def serve(reader, writer):
@@ -71,13 +71,13 @@ async def start(behaviour, address, port, tls=None):
 
 
 def request(line, headers, host="shop"):
-    """An HTTP request without a body. `line`: such as `GET /`."""
+    """Returns an HTTP request without a body. `line` is the method and the path, such as `GET /`."""
     fields = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
     return f"{line} HTTP/1.1\r\nHost: {host}\r\n{fields}\r\n".encode()
 
 
 async def send(address, port, payload, seconds):
-    """Status of the response to a request; 0: there is none in this time."""
+    """Sends a request and returns the response status, or 0 if no response arrives within `seconds`."""
     with contextlib.suppress(OSError, TimeoutError, asyncio.LimitOverrunError, ValueError):
         async with asyncio.timeout(seconds):
             reader, writer = await asyncio.open_connection(address, port)

@@ -1,4 +1,4 @@
-"""The agents of a datacenter, secured as an operator does it."""
+"""Runs the agents of a datacenter, secured as in production."""
 
 import json
 import pathlib
@@ -8,27 +8,31 @@ from typing import Any, Self
 from .agent import Agent
 from .http import Api
 
-# The proxies run within the agents, so that they end with them.
+# The proxies run inside the agent processes, so that killing an agent also stops its proxies.
 SETTINGS = {"proxy": {"in_process": True}, "retry_interval": "1s"}
 
 
 class Cluster:
-    """Agents by name; `s1`, `s2` and so on are the servers. As a context manager, they are killed at the end of the block.
+    """A set of named agents, in which `s1`, `s2` and so on are the servers.
 
-    The default is the production profile: the files of `weft init` (TLS, gossip key, ACLs that deny), client agents that
-    join with a token, a token of least rights for each service, and sealed secrets. `plain=True` has none of these."""
+    When used as a context manager, the cluster kills its agents at the end of the block.
+
+    The default is the production profile: the files of `weft init` (TLS, gossip key, default-deny ACLs), join
+    tokens for client agents, a least-privilege token for each service, and sealed secrets. `plain=True` disables
+    all of these.
+    """
 
     def __init__(
         self, folder: pathlib.Path, name: str, addresses: dict[str, str], plain: bool = False, **settings: Any
     ) -> None:
-        """`folder` has the program `weft`. `name` is that of the datacenter, and ends the names of its nodes."""
+        """`folder` contains the `weft` binary. `name` is the datacenter name and the suffix of each node name."""
         self.folder, self.name, self.is_plain = folder, name, plain
         self.settings = SETTINGS | {"datacenter": name} | settings
         self.agents = {short: Agent(folder, f"{short}-{name}", address) for short, address in addresses.items()}
         self.servers = [agent for short, agent in self.agents.items() if short[0] == "s" and short[1:].isdigit()]
-        # Definitions for the agents' configuration.
+        # Service definitions for each agent's configuration file.
         self.services: dict[Agent, list[dict[str, Any]]] = {agent: [] for agent in self.agents.values()}
-        # By terminating gateway: the services that it stands for, whose rights it needs too.
+        # The linked services of each terminating gateway. The gateway's token also needs their permissions.
         self.linked: dict[str, list[str]] = {}
         self.tokens: dict[tuple[str, ...], str] = {}
         if not plain:
@@ -47,7 +51,8 @@ class Cluster:
         summary = json.loads(
             self.weft("init", "-output=json", f"-directory={keys}", f"-datacenter={self.name}", *servers)
         )
-        # Each server has these files in the same place. They are in one folder here, so it gets a copy with its own paths.
+        # `weft init` assumes the same path on every server. Here all servers share one file system, so each gets
+        # a copy of the configuration with its own paths.
         for server in summary["servers"]:
             text = pathlib.Path(server["directory"], "weft.hcl").read_text()
             write_secret(self.folder / f"{server['name']}.hcl", text.replace(str(keys), server["directory"]))
@@ -77,7 +82,10 @@ class Cluster:
                 self.allow_reading_routes(client)
 
     def allow_reading_routes(self, agent: Agent) -> None:
-        """As the guide says: routes and certificates belong to no service, and the agent reads them with its own token."""
+        """Grants `mesh = "read"` to the agent's token, as the guide describes.
+
+        Routes and certificates belong to no service, so the agent reads them with its own token.
+        """
         api = self.operator()
         policy = api.put("/acl/policy", {"Name": f"routes-{agent.node}", "Rules": 'mesh = "read"'})
         for token in api.get("/acl/tokens"):
@@ -110,23 +118,23 @@ class Cluster:
         return self.settings | {"services": services}
 
     def token_of(self, *services: str) -> str:
-        """The token of least rights for a service, as by `weft acl token create -for-service`, or for several."""
+        """Returns a least-privilege token for the given services, like `weft acl token create -for-service`."""
         if services not in self.tokens:
             identities = [{"ServiceName": name} for name in services]
             self.tokens[services] = self.operator().put("/acl/token", {"ServiceIdentities": identities})["SecretID"]
         return self.tokens[services]
 
     def operator(self) -> Api:
-        """The API of a running server."""
+        """Returns the API of a running server."""
         return next(server.api for server in self.servers if not server.has_ended())
 
     async def is_complete(self) -> bool:
-        """Every agent answers, and knows all the others."""
+        """Returns whether every agent responds and lists all nodes in the catalog."""
         lists = [await agent.get("/catalog/nodes") for agent in self.agents.values()]
         return all(len(nodes or []) == len(self.agents) for nodes in lists)
 
     async def leader(self) -> Agent | None:
-        """The server that leads according to a client agent; None: there is none."""
+        """Returns the server that a client agent reports as the leader, or None if there is no leader."""
         client = next(agent for agent in self.agents.values() if agent not in self.servers)
         address = await client.get("/status/leader")
         return next((server for server in self.servers if address == f"{server.address}:8300"), None)

@@ -1,4 +1,4 @@
-"""HTTP requests, and the API of an agent."""
+"""Helpers for HTTP requests, and a client for the agent's API."""
 
 import http.client
 import json
@@ -10,7 +10,10 @@ REQUEST_SECONDS_MAX = 10
 
 
 def ask(url: str, method: str = "GET", body: object = None, token: str = "") -> str | None:
-    """The body of a response; None: there is no whole one. An error status raises. `body`: a text, or else sent as JSON."""
+    """Returns the response body, or None if no complete response arrives. Raises on an error status.
+
+    A string `body` is sent unchanged; any other value is sent as JSON.
+    """
     data = None if body is None else (body if isinstance(body, str) else json.dumps(body)).encode()
     request = urllib.request.Request(url, data, {"X-Consul-Token": token} if token else {}, method=method)
     try:
@@ -19,18 +22,18 @@ def ask(url: str, method: str = "GET", body: object = None, token: str = "") -> 
     except urllib.error.HTTPError as error:
         raise RuntimeError(f"{method} {url}: {error.code} {error.read().decode()}") from error
     except (OSError, http.client.IncompleteRead):
-        # A new intention that denies a call also closes its open connections, which may be within a response.
+        # A new deny intention also closes open connections, possibly in the middle of a response.
         return None
 
 
 class Api:
-    """The API of an agent, as one token sees it. Paths are those after `/v1`."""
+    """A client for an agent's API that uses one token. Paths are relative to `/v1`."""
 
     def __init__(self, address: str, token: str = "") -> None:
         self.address, self.token = address, token
 
     def send(self, method: str, path: str, body: object = None) -> Any:
-        """The JSON of a response, or True if it is empty. Raises unless the agent has accepted the request."""
+        """Returns the JSON response, or True if the body is empty. Raises unless the agent accepts the request."""
         text = ask(f"http://{self.address}:8500/v1{path}", method, body, self.token)
         if text is None:
             raise RuntimeError(f"{method} {path}: {self.address} does not respond")
@@ -43,7 +46,7 @@ class Api:
         return self.send("PUT", path, body)
 
     def try_get(self, path: str) -> Any:
-        """Like `get`, for waits; None: the agent cannot answer yet."""
+        """Like `get`, but returns None on failure. Use it for polling."""
         try:
             return self.get(path)
         except RuntimeError:

@@ -23,7 +23,7 @@ class NetworkNamespace:
 
     def __init__(self, address: str) -> None:
         holder = subprocess.Popen(["unshare", "--net", "sh", "-c", "echo; exec sleep infinity"], stdout=subprocess.PIPE)
-        # The line is printed once the namespace exists.
+        # The shell prints an empty line once the namespace exists.
         holder.stdout.readline()
         self.path = f"/proc/{holder.pid}/ns/net"
         self.prefix = ["nsenter", f"--net={self.path}"]

@@ -1,4 +1,4 @@
-"""A network and processes of a test's own, which end with it."""
+"""Runs a test in its own network and PID namespaces, so that its sockets and processes end with it."""
 
 import fcntl
 import os
@@ -13,9 +13,10 @@ SET_INTERFACE_FLAGS, UP_AND_RUNNING = 0x8914, 0x1 | 0x40
 
 
 def unshare(keep_root: bool = False) -> list[str]:
-    """The prefix of a command that gets such namespaces. Ends the test if this machine has none.
+    """Returns a command prefix that creates network and PID namespaces. Exits if this machine cannot create them.
 
-    `keep_root`: root gets no user namespace, in which it could not become another user."""
+    With `keep_root`, root does not get a user namespace, because it could not switch to another user inside one.
+    """
     user = [] if keep_root and os.getuid() == 0 else ["--user", "--map-root-user"]
     command = ["unshare", *user, "--net", "--pid", "--fork", "--kill-child", "--mount-proc"]
     if not shutil.which("unshare") or subprocess.run([*command, "true"], check=False).returncode:
@@ -24,16 +25,19 @@ def unshare(keep_root: bool = False) -> list[str]:
 
 
 def raise_loopback() -> None:
-    """In a new network namespace, loopback is down."""
+    """Brings up the loopback interface, which is down in a new network namespace."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
         fcntl.ioctl(sock, SET_INTERFACE_FLAGS, struct.pack("16sh14x", b"lo", UP_AND_RUNNING))
 
 
 def in_own_network() -> bool:
-    """Starts this program again in such namespaces, and returns only there: whether its user is really root."""
+    """Re-executes this program in new network and PID namespaces, and returns only in that process.
+
+    Returns whether the user is root outside the namespaces.
+    """
     if INSIDE not in os.environ:
         os.environ[INSIDE] = str(os.getuid())
-        # The first process inherits the orphans. A shell notices when they end; Patroni waits for that.
+        # PID 1 inherits orphaned processes. It is a shell so that they are reaped, which Patroni waits for.
         first = ["sh", "-c", '"$0" "$@" & wait $!']
         os.execvp("unshare", [*unshare(keep_root=True), *first, sys.executable, *sys.orig_argv[1:]])
     raise_loopback()

@@ -1,4 +1,4 @@
-"""Programs that write to a log, and end with the test."""
+"""Runs programs that write to a log file and are killed when the test ends."""
 
 import os
 import pathlib
@@ -13,7 +13,7 @@ class Program:
     """A running program, whose output is appended to a log. As a context manager, it is killed at the end of the block."""
 
     def __init__(self, arguments: Sequence[str | os.PathLike[str]], log: pathlib.Path, **options: Any) -> None:
-        """`options`: those of `subprocess.Popen`."""
+        """Starts the program. `options` are passed to `subprocess.Popen`."""
         self.log = log
         with open(log, "a") as output:
             self.process = subprocess.Popen(
@@ -39,6 +39,6 @@ def tail(log: pathlib.Path) -> str:
 
 
 def print_logs(folder: pathlib.Path) -> None:
-    """Prints the end of each log, after a failure."""
+    """Prints the end of each log in `folder`. Tests call this after a failure."""
     for log in sorted(folder.glob("*.log")):
         print(f"--- {log.name}\n{tail(log)}")

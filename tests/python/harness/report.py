@@ -1,4 +1,4 @@
-"""Results of checks."""
+"""Prints and counts the results of checks."""
 
 import atexit
 from collections.abc import Callable
@@ -7,7 +7,7 @@ from .wait import SOON, last_result
 
 
 class Report:
-    """One line per check; `failed` counts those that were not as wanted."""
+    """Prints one line per check, and counts the failed checks in `failed`."""
 
     def __init__(self, program: str) -> None:
         self.program = program
@@ -20,7 +20,8 @@ class Report:
             self.failed += 1
             line = f"FAIL  {self.program}: {name}: got {got!r}, wanted {wanted!r}"
             print(line, flush=True)
-            # Logs follow, and CI services keep only the end of the output.
+            # Repeat the failure at exit, because logs are printed after it and CI keeps only the end of the
+            # output.
             atexit.register(print, line)
 
     def soon(self, name: str, probe: Callable[[], object], wanted: object) -> None:
@@ -29,7 +30,7 @@ class Report:
 
 
 class TextChecks:
-    """Base class for journeys that look for a text in the output of a command."""
+    """Base class for scenarios that check whether the output of a command contains a text."""
 
     report: Report
 

@@ -1,4 +1,4 @@
-"""Definitions of services for the configuration of agents."""
+"""Builds service definitions for agent configuration files."""
 
 import dataclasses
 import json
@@ -10,13 +10,13 @@ class Service:
 
     name: str
     _: dataclasses.KW_ONLY
-    # Changes of the usual definition; None removes a member.
+    # Overrides for the default service definition. A value of None removes the field.
     definition: dict = dataclasses.field(default_factory=dict)
-    # Changes of the upstream that its caller has to this service; None: it has none.
+    # Overrides for the caller's upstream to this service, or None if the caller has no such upstream.
     upstream: dict | None = dataclasses.field(default_factory=dict)
 
     def define(self, address: str, port: int) -> dict:
-        """The definition in the agent's configuration."""
+        """Returns the service definition for the agent's configuration."""
         sidecar = {"proxy": {"local_service_address": address}}
         usual = {"name": self.name, "port": port, "connect": {"sidecar_service": sidecar}}
         text = json.dumps(merged(usual, self.definition))
@@ -28,7 +28,7 @@ class Service:
 
 
 def merged(base: dict, changes: dict) -> dict:
-    """`base` with nested changes; None removes a member."""
+    """Returns `base` with `changes` merged in recursively. A value of None removes the field."""
     result = dict(base)
     for key, change in changes.items():
         if change is None:

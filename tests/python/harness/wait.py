@@ -1,4 +1,7 @@
-"""Waits for a result. `wanted` is that result, or a function that recognizes it; by default any true value."""
+"""Polls a function until it returns the wanted result.
+
+`wanted` is either the expected value or a predicate. By default, any truthy value is accepted.
+"""
 
 import asyncio
 import os
@@ -7,7 +10,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 SOON = int(os.environ.get("WEFT_SOON", "60"))
-"""Seconds that a change may take on a slow machine; it takes milliseconds. `WEFT_SOON` makes a failing test end sooner."""
+"""Default timeout in seconds, generous for slow machines. Lower `WEFT_SOON` to make a failing test end sooner."""
 INTERVAL = 0.1
 
 
@@ -22,7 +25,7 @@ def is_wanted(result: Any, wanted: Any) -> bool:
 
 
 def until(probe: Callable[[], Any], wanted: Any = bool, seconds: float = SOON) -> Any:
-    """Repeats until the result is as wanted, and returns it. Raises when the time is over."""
+    """Calls `probe` until its result matches `wanted`, and returns that result. Raises on timeout."""
     end = time.monotonic() + seconds
     while not is_wanted(result := probe(), wanted):
         if time.monotonic() >= end:
@@ -34,7 +37,7 @@ def until(probe: Callable[[], Any], wanted: Any = bool, seconds: float = SOON) -
 async def until_async(
     probe: Callable[[], Awaitable[Any]], wanted: Any = bool, seconds: float = SOON, what: str = ""
 ) -> Any:
-    """`until` for tests that keep a load running meanwhile."""
+    """Async version of `until`, for tests that generate load while they wait."""
     end = time.monotonic() + seconds
     while not is_wanted(result := await probe(), wanted):
         if time.monotonic() >= end:
@@ -44,12 +47,12 @@ async def until_async(
 
 
 async def reach(what: str, probe: Callable[[], Awaitable[Any]], wanted: Any = bool) -> Any:
-    """Like `until_async`, but with twice the time."""
+    """Like `until_async`, but with twice the default timeout."""
     return await until_async(probe, wanted, 2 * SOON, what)
 
 
 def last_result(probe: Callable[[], Any], wanted: Any = bool, seconds: float = SOON) -> Any:
-    """Like `until`, but returns the last result when the time is over. Only for a caller that checks the result itself."""
+    """Like `until`, but returns the last result on timeout. The caller must check the result."""
     try:
         return until(probe, wanted, seconds)
     except WaitTimeout as timeout:
@@ -57,7 +60,7 @@ def last_result(probe: Callable[[], Any], wanted: Any = bool, seconds: float = S
 
 
 async def last_result_async(probe: Callable[[], Awaitable[Any]], wanted: Any = bool, seconds: float = SOON) -> Any:
-    """`last_result` for tests that keep a load running meanwhile."""
+    """Async version of `last_result`, for tests that generate load while they wait."""
     try:
         return await until_async(probe, wanted, seconds)
     except WaitTimeout as timeout:

@@ -1,16 +1,18 @@
-"""Seeded random config entries, ACL records and CA settings, as resources of Terraform's provider for Consul.
+"""Generates random config entries, ACL records and CA settings as resources of Terraform's Consul provider.
 
-The table has the fields of Consul's Go client (`api` 1.32). Values are in the form to which Consul normalises them, so any
-difference after reading them back is a fault. Lists and maps are never empty, because Go omits those but compares them as
-different from missing ones.
+`STRUCTURES` lists the fields of Consul's Go client (`api` 1.32). Values are already in Consul's normalised form,
+so any difference after reading them back is a bug. Lists and maps are never empty, because Go omits empty ones
+when encoding but treats empty and missing as different when comparing.
 
-Left out:
-- Only in Consul Enterprise: the kinds `sameness-group` and `control-plane-request-limit`, `SamenessGroup`, failover by locality,
-  and `Namespace` and `Partition` except in routes and splits.
-- Written by the servers: `Status`, the `Legacy` fields of intentions, and `ParsedFromCheck`.
-- Refused by weft on purpose: `Required` on extensions that it does not run, CA keys other than P-256, and unknown CA settings.
-- Never returned by weft, on purpose: the CA's `PrivateKey`, and so its `RootCert` is not set either.
-- `InlineBytes`, because the provider takes the base64 text that it reads for the bytes themselves."""
+The following are not generated:
+- Consul Enterprise features: the kinds `sameness-group` and `control-plane-request-limit`, `SamenessGroup`,
+  failover by locality, and `Namespace` and `Partition` except in routes and splits.
+- Fields that the servers write: `Status`, the `Legacy` fields of intentions, and `ParsedFromCheck`.
+- Values that weft deliberately rejects: `Required` on extensions that it does not run, CA keys other than P-256,
+  and unknown CA settings.
+- The CA's `PrivateKey`, which weft deliberately never returns, and therefore also its `RootCert`.
+- `InlineBytes`, because the provider does not decode the base64 text that it reads back.
+"""
 
 import base64
 import itertools
@@ -26,7 +28,7 @@ from typing import Any
 # A type is a structure, a name from `Generator.scalars`, `=one,of,these`, a list `[type]`, a list of one `<type>`, or a map
 # `{type}`. Go encodes most durations as numbers (`nanos`), and those of routers and resolvers as text (`duration`).
 STRUCTURES = {
-    # Consul returns `TransparentProxy` and `AccessLogs` even if they were not written.
+    # Consul returns `TransparentProxy` and `AccessLogs` even if they were not written, so they are always set.
     "service-defaults": """Protocol:=tcp,http,http2,grpc Mode:=direct,transparent TransparentProxy!Transparent MutualTLSMode:=strict
         MeshGateway:MeshGateway Expose:Expose ExternalSNI:host|Destination:Destination UpstreamConfig:Upstreams
         MaxInboundConnections:count LocalConnectTimeoutMs:count LocalRequestTimeoutMs:count BalanceInboundConnections:=exact_balance
@@ -160,7 +162,7 @@ STRUCTURES = {
     "RuleService": "Name!=web,api Weight!count Filters:RuleFilters ResponseFilters:ResponseFilters",
     "tcp-route": "Parents:[Parent] Services:<TcpService>",
     "TcpService": "Name!=db",
-    # Not inline-certificate: weft never returns a private key.
+    # The kind inline-certificate is omitted, because weft never returns a private key.
     "file-system-certificate": "Certificate!path PrivateKey!path",
     # The arguments of the provider's other resources.
     "consul_acl_policy": "name!name description:text rules!rules datacenters:[name]",
@@ -187,7 +189,7 @@ FIXED_NAMES = {"proxy-defaults": "global", "mesh": "mesh", "exported-services": 
 KINDS = [name for name in STRUCTURES if name.islower() and not name.startswith("consul_")]
 RECORDS = [name for name in STRUCTURES if name.startswith("consul_acl_")]
 COPIES = 4
-"""Entries of each kind, and records of each type, for one seed."""
+"""Number of entries of each kind, and of records of each type, that one seed generates."""
 TEXTS = ["plain", "two words", 'a "quoted" <b> & \\', "größer ✓", "123", "true"]
 CONDITIONS = """5xx gateway-error reset connect-failure envoy-ratelimited retriable-4xx refused-stream cancelled deadline-exceeded
     internal resource-exhausted unavailable"""
@@ -200,17 +202,17 @@ RULES = [
 
 
 class Generator:
-    """The resources of one seed."""
+    """Generates the resources for one seed."""
 
     def __init__(self, seed: int, given: dict[str, str]) -> None:
-        """`given`: a `certificate`, its `key`, the `public` part of that, and an `expiration` time for tokens."""
+        """`given` holds a `certificate`, its `key`, the `public` key, and an `expiration` time for tokens."""
         self.seed, self.random, self.given = seed, random.Random(seed), given
         # Many names and ports must be unique within their entry.
         self.numbers = itertools.count(1)
         self.scalars = self.plain_scalars() | self.composed_scalars()
 
     def resources(self) -> dict[str, dict[str, Any]]:
-        """By type and name, as in Terraform's JSON syntax."""
+        """Returns the resources by type and name, in Terraform's JSON syntax."""
         entries = self.foundation()
         needed = [f"consul_config_entry.{name}" for name in entries]
         for kind in KINDS:
@@ -223,12 +225,12 @@ class Generator:
             resources[record] = {f"copy{copy}": self.arguments(record) for copy in range(COPIES)}
         authority = self.arguments("consul_certificate_authority")
         if self.seed % 2 == 0:
-            # The older form, in which the provider sends numbers as text.
+            # Use the older `config` argument, with which the provider sends numbers as strings.
             authority["config"] = json.loads(authority.pop("config_json"))
         return resources | {"consul_certificate_authority": {"ca": authority}}
 
     def foundation(self) -> dict[str, Any]:
-        """The entries that the random ones refer to."""
+        """Returns the fixed entries that the random entries refer to."""
         protocols = {"db": "tcp", "web": "http", "api": "http"} | {f"service{copy}": "http" for copy in range(COPIES)}
         entries = {
             f"protocol-{name}": entry("service-defaults", name, {"Protocol": protocol, "TransparentProxy": {}})
@@ -241,7 +243,7 @@ class Generator:
     def arguments(self, resource: str) -> dict[str, Any]:
         arguments = self.value(resource)
         if "config_json" in arguments:
-            # The provider compares this as text with what Go encodes.
+            # The provider compares this string with Go's JSON encoding, so key order and spacing must match.
             arguments["config_json"] = json.dumps(arguments["config_json"], sort_keys=True, separators=(",", ":"))
         if resource == "consul_acl_role" and "policies" in arguments:
             arguments["policies"] = [policy.replace(".name}", ".id}") for policy in arguments["policies"]]
@@ -296,7 +298,7 @@ class Generator:
 
     def composed_scalars(self) -> dict[str, Callable[[], Any]]:
         def name() -> str:
-            # The letter keeps the names from being in sorted order.
+            # The random first letter prevents the names from being generated in sorted order.
             return f"{self.random.choice('azm')}{next(self.numbers)}"
 
         return {

@@ -1,10 +1,16 @@
-"""Jobs of a real Nomad in weft's mesh.
+"""Tests jobs of a real Nomad cluster in weft's mesh.
 
     python3 -B -m tests.python.hashicorp.nomad WEFT [PART]
 
-Parts: deployment (the default), weft and envoy (the features of jobs, with this program as their proxy), image (weft's proxy in
-Docker), compare (memory and start of both proxies, for bench/RESULTS.md). Needs root, `nomad`, `vault`, the CNI plugins, iptables,
-jq and openssl; Envoy is taken from $PEERS. One line per check; exit 1 when any fails."""
+Parts:
+- deployment (the default): a rolling deployment under load.
+- weft, envoy: the mesh features of jobs, with the named program as their proxy.
+- image: weft's proxy in Docker.
+- compare: memory use and startup time of both proxies, for bench/RESULTS.md.
+
+Needs root, `nomad`, `vault`, the CNI plugins, iptables, jq and openssl. Envoy is taken from $PEERS. Prints one
+line per check, and exits with 1 if any check fails.
+"""
 
 import json
 import pathlib
@@ -118,7 +124,7 @@ def deployment(cluster, expect, _):
 
 
 def carriers(cluster):
-    """The first word of the program that runs each proxy."""
+    """Returns the name of the program that runs each proxy."""
     return [
         proxy.get("CarriedBy", "").partition(" ")[0] for proxy in cluster.api.try_get("/agent/connect/proxies") or []
     ]
@@ -263,7 +269,7 @@ def transparent(cluster, expect, task):
 
 
 def tokens_of_requests(cluster, expect):
-    """Nomad's workload identities are signed tokens, too."""
+    """Checks JWT authorization of requests, using Nomad's workload identities as the tokens."""
     remote = {"URI": f"http://{HOST}:4646/.well-known/jwks.json"}
     cluster.api.put("/config", {"Kind": "jwt-provider", "Name": "nomad", "JSONWebKeySet": {"Remote": remote}})
     cluster.allow("web", "api", JWT={"Providers": [{"Name": "nomad"}]})
@@ -279,9 +285,9 @@ def tokens_of_requests(cluster, expect):
 
 
 def image(cluster, expect, _):
-    """The jobs say nothing about their proxies."""
+    """Checks that jobs without a `sidecar_task` block run weft's proxy from the Docker image."""
     folder, environment = cluster.folder, cluster.environment
-    # The client that came with the daemon: a newer one wants plugins to build with.
+    # Prefer the Docker client that was installed with the daemon, because newer clients need a plugin to build.
     environment |= {
         "DOCKER_HOST": f"unix://{folder}/docker.sock",
         "DOCKER_BUILDKIT": "1",
@@ -317,7 +323,7 @@ def image(cluster, expect, _):
 
 
 def processes(start):
-    """Ids of the processes whose command line begins like this."""
+    """Returns the IDs of the processes whose command line begins with `start`."""
     found = []
     for file in pathlib.Path("/proc").glob("[0-9]*/cmdline"):
         try:
@@ -351,7 +357,7 @@ def compare(cluster, expect, _):
             line.split("=", 1) for line in pathlib.Path(f"/proc/{pid}/environ").read_text().split("\0")[:-1]
         )
         cluster.nomad("alloc", "signal", "-s", "SIGKILL", "-task", f"connect-proxy-{job}", cluster.running(job)[0])
-        # Nomad starts the task again after 15 s.
+        # These measurements must finish before Nomad restarts the task, which takes 15 s.
         times = cluster.inside(
             job,
             lambda arguments=arguments, environment=environment: [

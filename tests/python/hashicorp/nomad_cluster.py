@@ -1,4 +1,7 @@
-"""A Nomad server and client on weft's production profile: ACLs that deny, workload identities, and TLS to a client agent."""
+"""Runs a Nomad server and client on a weft cluster with the production profile.
+
+The setup has default-deny ACLs, workload identities, and TLS between Nomad and weft's client agent.
+"""
 
 import contextlib
 import ctypes
@@ -17,7 +20,7 @@ from collections import Counter
 from ..harness import Cluster, Program, ask, last_result, print_logs, until
 
 HOST, SERVER = "10.77.0.1", "10.77.0.2"
-# For servers of other clusters, and applications outside Nomad.
+# Address for servers of other clusters and for applications outside Nomad.
 OTHER = "10.77.0.3"
 NOMAD = f"http://{HOST}:4646"
 VAULT = "http://127.0.0.1:8200"
@@ -29,7 +32,7 @@ node_prefix "" { policy = "write" }
 service_prefix "" { policy = "write" }
 mesh = "write"
 """
-# Arguments: address, port, text.
+# An HTTP server that responds with a fixed text. Its arguments are the address, the port and the text.
 APPLICATION = """import http.server, socketserver, sys
 class Handler(http.server.BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
@@ -44,7 +47,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
 http.server.HTTPServer.server_bind = socketserver.TCPServer.server_bind
 http.server.ThreadingHTTPServer((sys.argv[1], int(sys.argv[2])), Handler).serve_forever()
 """
-# Stands in for HashiCorp's plugin, which neither Debian nor conda-forge has: it redirects what users other than root send.
+# Replaces HashiCorp's CNI plugin, which neither Debian nor conda-forge packages. It redirects the outbound TCP
+# traffic of all users except root to the proxy.
 TRANSPARENT_PLUGIN = """#!/bin/sh
 [ -n "${CNI_COMMAND:-}" ] || { echo "CNI consul plugin v1.5.1"; exit; }
 settings=$(cat)
@@ -59,7 +63,7 @@ def shell(command):
 
 
 def prepare_machine(keeps_control_groups=False):
-    """Gives the test's network its addresses. Nomad then writes nothing outside the test's folder and namespaces."""
+    """Sets up the test's addresses, and mounts that keep Nomad from writing outside the test's folder."""
     if not keeps_control_groups:
         shell("! mountpoint -q /sys/fs/cgroup || umount -R /sys/fs/cgroup")
     shell("mount -t tmpfs none /run; mount -t tmpfs none /var/lib; ip link add eth0 type veth peer name eth1")
@@ -70,7 +74,7 @@ def prepare_machine(keeps_control_groups=False):
 
 class ClusterWithTlsPorts(Cluster):
     def settings_of(self, agent):
-        # Sidecars have tokens, and no certificates.
+        # Sidecars authenticate with tokens and have no client certificates.
         tls = {"https": {"verify_incoming": False}, "grpc": {"verify_incoming": False}}
         addresses = {"https": "127.0.0.1", "grpc_tls": "127.0.0.1"}
         return super().settings_of(agent) | {
@@ -81,7 +85,7 @@ class ClusterWithTlsPorts(Cluster):
 
 
 class NomadCluster:
-    """`weft` is the cluster, and `agent` the client agent beside Nomad's client."""
+    """Nomad on top of weft. `weft` is the weft cluster, and `agent` is the client agent that Nomad uses."""
 
     def __init__(self, folder, stack, with_vault):
         self.folder, self.stack = folder, stack
@@ -105,7 +109,7 @@ class NomadCluster:
         return {"ca_provider": "vault", "ca_config": {"address": VAULT, "token": "root"} | paths}
 
     def start_nomad(self, client="", plugins=""):
-        """`client`: more of the client's block. `plugins`: that for Docker."""
+        """Starts Nomad. `client` is extra HCL for the client block, and `plugins` is the Docker plugin block."""
         cni = shutil.copytree(CNI_PLUGINS, self.folder / "cni")
         (cni / "consul-cni").write_text(TRANSPARENT_PLUGIN)
         (cni / "consul-cni").chmod(0o755)
@@ -125,7 +129,7 @@ class NomadCluster:
               service_identity {{ aud = ["consul.io"], ttl = "1h" }}
               task_identity {{ aud = ["consul.io"], ttl = "1h" }}
             }}"""
-        # A client that comes before the server has its keys waits for a long time.
+        # Wait for the server's signing keys. A client that connects before they exist waits for a long time.
         server = "server { enabled = true, bootstrap_expect = 1 }"
         self.start_agent(
             "nomad-server", f"{common}\n{server}", lambda: "kid" in (ask(f"{NOMAD}/.well-known/jwks.json") or "")
@@ -184,13 +188,13 @@ class NomadCluster:
         return json.loads(ask(f"{NOMAD}/v1{path}") or "null")
 
     def command(self, *arguments):
-        """Exit code and output of a command of the operator."""
+        """Runs a weft command with the operator's token, and returns its exit code and output."""
         environment = self.environment | {"WEFT_HTTP_ADDR": f"{HOST}:8500", "WEFT_HTTP_TOKEN": self.api.token}
         done = subprocess.run(["weft", *arguments], env=environment, text=True, capture_output=True, check=False)
         return done.returncode, done.stdout + done.stderr
 
     def sidecar_task(self, program):
-        """The block with which a job runs `weft` or `envoy` as its proxy, without a container."""
+        """Returns the `sidecar_task` block that runs `weft` or `envoy` as the proxy, without a container."""
         if program == "weft":
             config = f'command = "{self.folder}/envoy"'
         else:
@@ -203,7 +207,10 @@ class NomadCluster:
         return f'task "app" {{\ndriver = "raw_exec"\nconfig {{\ncommand = "{os.path.realpath(sys.executable)}"\nargs = {arguments}\n}}\n{more}\n}}'
 
     def run_service(self, name, sidecar_task, text=None, proxy="", service="", group="", network="", task=""):
-        """Submits a job with an application behind a sidecar. The last arguments are more of these blocks."""
+        """Submits a job with an application behind a sidecar.
+
+        `proxy`, `service`, `group`, `network` and `task` are extra HCL for the blocks of those names.
+        """
         self.run_job(
             name,
             f"""network {{
@@ -228,7 +235,7 @@ class NomadCluster:
         )
 
     def run_gateway(self, name, sidecar_task, gateway, port, ports=""):
-        """Submits a job with a gateway, which the machine's `port` leads to."""
+        """Submits a job with a gateway, and maps the host's `port` to the gateway."""
         self.run_job(
             name,
             f"""network {{
@@ -255,7 +262,7 @@ class NomadCluster:
         self.nomad("job", "run", "-detach", "-", text=f'job "{name}" {{\ngroup "{name}" {{\n{group}\n}}\n}}\n')
 
     def running(self, job):
-        """The ids of the job's running allocations."""
+        """Returns the IDs of the job's running allocations."""
         return [
             one["ID"]
             for one in self.get(f"/job/{job}/allocations")
@@ -281,7 +288,7 @@ class NomadCluster:
         )
 
     def inside(self, job, work):
-        """The result of `work` in the network of the job's allocation; None: it has none yet."""
+        """Runs `work` in the job's network namespace. Returns its result, or None if no allocation is running."""
         results = []
 
         def enter():
@@ -291,7 +298,7 @@ class NomadCluster:
                         raise OSError("cannot enter the allocation's network")
                 results.append(work())
 
-        # A thread has a network namespace of its own.
+        # `setns` affects only the calling thread, so a new thread leaves the test's own namespace unchanged.
         thread = threading.Thread(target=enter)
         thread.start()
         thread.join()
@@ -326,7 +333,7 @@ class NomadCluster:
 
 
 def call(host, port, path="/", headers=None):
-    """The body of a successful response, else its status or the kind of error."""
+    """Returns the body of a 200 response, the status of any other response, or the name of the exception."""
     connection = http.client.HTTPConnection(host, port, timeout=10)
     try:
         connection.request("GET", path, headers=headers or {})
@@ -344,7 +351,7 @@ def upstream(name, port=5000):
 
 @contextlib.contextmanager
 def nomad_cluster(weft, report, with_vault=False):
-    """A cluster of weft, on which Nomad is still to be started. Prints the logs after a failure."""
+    """Yields a `NomadCluster` in which weft is running but Nomad is not started yet. Prints logs after a failure."""
     with (
         tempfile.TemporaryDirectory(prefix="weft-nomad-", ignore_cleanup_errors=True) as top,
         contextlib.ExitStack() as stack,

@@ -1,9 +1,11 @@
-"""Terraform's provider for Consul reads everything back as it wrote it, so that a second plan is empty.
+"""Tests that Terraform's Consul provider reads back exactly what it wrote, so that a second plan is empty.
 
     python3 -B -m tests.python.hashicorp.terraform WEFT [FIRST_SEED LAST_SEED]
 
-Applies `terraform.tf`, and then the random resources of each seed. With seeds as arguments, only those run. Needs `tofu`, openssl,
-and the provider in the filesystem mirror $WEFT_TERRAFORM_PLUGINS. One line per check; exit 1 when any fails."""
+Applies `terraform.tf`, and then the random resources of each seed. If seeds are given, only those seeds run.
+Needs `tofu`, openssl, and the provider in the filesystem mirror $WEFT_TERRAFORM_PLUGINS. Prints one line per
+check, and exits with 1 if any check fails.
+"""
 
 import contextlib
 import datetime
@@ -34,7 +36,7 @@ def main() -> None:
     if not shutil.which("tofu") or "WEFT_TERRAFORM_PLUGINS" not in os.environ:
         sys.exit("cannot run here: needs `tofu` on PATH and the provider in $WEFT_TERRAFORM_PLUGINS")
     in_own_network()
-    # A token can expire at most a day from now.
+    # The maximum lifetime of a token is one day.
     expiration = datetime.datetime.now(datetime.UTC) + datetime.timedelta(hours=23)
     report, given = Report("terraform"), create_pem() | {"expiration": f"{expiration:%Y-%m-%dT%H:%M:%SZ}"}
     if not seeds:
@@ -50,7 +52,7 @@ def main() -> None:
 
 
 class Terraform:
-    """A working directory, with its state in the cluster."""
+    """A Terraform working directory whose state is stored in the cluster."""
 
     def __init__(self, folder: pathlib.Path, api: Api, report: Report, name: str) -> None:
         self.folder, self.api, self.report, self.name = folder, api, report, name
@@ -63,7 +65,7 @@ class Terraform:
             "TF_CLI_CONFIG_FILE": str(folder / "empty.tfrc"),
             "CONSUL_HTTP_ADDR": f"{api.address}:8500",
             "CONSUL_HTTP_TOKEN": api.token,
-            # The commands are short, and would spend much of their time on garbage collection.
+            # Collect garbage less often. These short commands would otherwise spend much of their time on it.
             "GOGC": "400",
         }
 
@@ -84,7 +86,7 @@ class Terraform:
         self.step("destroy", "-auto-approve")
 
     def changes(self) -> list[str]:
-        """What the saved plan would change."""
+        """Returns one line for each change in the saved plan."""
         lines = []
         for resource in json.loads(self.run("show", "-json", "plan").stdout).get("resource_changes", []):
             change = resource["change"]
@@ -114,7 +116,7 @@ class Terraform:
 
 @contextlib.contextmanager
 def workspace(weft: str, report: Report, name: str) -> Iterator[Terraform]:
-    """Each has a new cluster, so that a seed can be replayed alone, and what a failure leaves behind affects no other."""
+    """Yields a working directory with a new cluster, so that seeds are independent and can be replayed alone."""
     with tempfile.TemporaryDirectory() as temporary:
         folder = pathlib.Path(temporary)
         (folder / "weft").symlink_to(os.path.realpath(weft))
@@ -130,7 +132,7 @@ def check_module(terraform: Terraform, given: dict[str, str]) -> None:
     terraform.write("terraform.tfvars.json", {"public_key": given["public"], "expiration_time": given["expiration"]})
     terraform.apply_and_plan()
     outputs = {name: output["value"] for name, output in json.loads(terraform.run("output", "-json").stdout).items()}
-    # The provider passes on whatever it reads as a secret, so only using the secret shows that it is one.
+    # The provider outputs the secret without validating it, so check that the secret really authenticates.
     token = Api(terraform.api.address, outputs.get("secret", "")).try_get("/acl/token/self") or {}
     terraform.report.check("module: the secret is that of the token", token.get("Description"), "for web")
     read = outputs.get("read", {})
@@ -148,7 +150,7 @@ def errors(result: subprocess.CompletedProcess[str]) -> list[str]:
 
 
 def differences(change: dict[str, Any]) -> list[str]:
-    """The paths at which the configuration differs from what the provider has read."""
+    """Returns one line for each path at which the configuration differs from the value that the provider read."""
     unknown = {key for key, value in change["after_unknown"].items() if value is True}
     # The provider fills in both `config` and `config_json`, but compares only the one that was written.
     ignored = unknown | {key for key in ("config", "config_json") if not change["after"].get(key)}
@@ -157,13 +159,16 @@ def differences(change: dict[str, Any]) -> list[str]:
         for side in ("after", "before")
     )
     paths = [path for path in sorted(written | read) if written.get(path) != read.get(path)]
-    # Go adds empty objects for structures that are not pointers. They can only be the cause if nothing else differs.
+    # Go encodes unset non-pointer structs as empty objects. Report those only if nothing else differs.
     paths = [path for path in paths if path in written or read[path] != {}] or paths
     return [f"{path}: wrote {written.get(path)!r:.80}, read {read.get(path)!r:.80}" for path in paths]
 
 
 def leaves(value: Any, path: str = "") -> dict[str, Any]:
-    """Values by path, without those that Go omits. An object without such values counts as one, because it can be a pointer."""
+    """Flattens `value` into a map from path to value, without the empty values that Go omits.
+
+    An object that has only empty values is kept as `{}`, because it may be a pointer in Go.
+    """
     if path == ".config_json" and value:
         # The provider ignores the status.
         value = json.loads(value) | {"Status": None}

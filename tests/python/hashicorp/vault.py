@@ -1,9 +1,10 @@
-"""A real Vault as the mesh's CA, as the keeper of the sealing key, and with its own data in weft.
+"""Tests a real Vault as the mesh's CA, as the source of the sealing key, and with weft as its storage backend.
 
     python3 -B -m tests.python.hashicorp.vault WEFT [PART...]
 
-Parts: providers, rsa, renewal, logins, faults, leader, secondary, auto_encrypt, sealing, storage. Needs `vault` and openssl.
-One line per check; exit 1 when any fails."""
+Parts: providers, rsa, renewal, logins, faults, leader, secondary, auto_encrypt, sealing, storage.
+Needs `vault` and openssl. Prints one line per check, and exits with 1 if any check fails.
+"""
 
 import contextlib
 import json
@@ -50,7 +51,8 @@ VAULT_MANAGED = OWN_TOKEN | {
 }
 CROSS_SIGNING = {"/root/root/sign-self-issued": "sudo update"}
 CLUSTER_ID = "11111111-2222-3333-4444-555555555555"
-# Far above the time limit of a request to Vault, and below that of a client.
+# Time within which signing must fail. It is far above the timeout of Vault requests and below the client's
+# timeout.
 REFUSAL_SECONDS_MAX = 20
 
 
@@ -99,7 +101,7 @@ def main() -> None:
 
 
 def providers(part: Part) -> None:
-    """From the built-in CA to Vault, back, and to Vault again. weft creates the mounts."""
+    """Switches from the built-in CA to Vault, back, and to Vault again. weft creates the mounts."""
     vault, mesh = Vault(part), Mesh(part)
     vault.policy("ca", CONSUL_MANAGED)
     config = vault.ca_config(Token=vault.token("ca", no_default_policy=True))
@@ -147,7 +149,7 @@ def providers(part: Part) -> None:
 
 
 def rsa(part: Part) -> None:
-    """Roots with other keys than P-256: the operator's own, and one in mounts that Vault's operator manages."""
+    """Tests roots whose keys are not P-256: roots supplied by the operator, and a root in Vault-managed mounts."""
     vault, mesh = Vault(part), Mesh(part)
     for name, key in [
         ("rsa", "rsa:2048"),
@@ -172,7 +174,7 @@ def rsa(part: Part) -> None:
     config = vault.ca_config(Token=vault.token("ca", no_default_policy=True))
     mesh.use("RSA root in Vault", "vault", config)
     mesh.check_moved("RSA root in Vault", vault.root())
-    # Vault's default backdates this root by 30 s only, and nothing that it signs may begin earlier.
+    # By default, Vault backdates this root by only 30 s, and no certificate may be valid earlier than its root.
     code, output = part.weft(mesh.caller, "ca", "cut-off", "unused")
     part.check(
         "a cut-off that would miss certificates of the new root is refused",
@@ -191,7 +193,7 @@ def rsa(part: Part) -> None:
 
 
 def renewal(part: Part) -> None:
-    """Short lifetimes, under a CA in Vault that an outside root has signed. And a cut-off."""
+    """Tests a cut-off and short certificate lifetimes, with a Vault CA that is signed by an external root."""
     vault, mesh = Vault(part), Mesh(part)
     for mount in ("outside", "root"):
         vault.write(f"sys/mounts/{mount}", type="pki", config={"max_lease_ttl": "87600h"})
@@ -248,7 +250,7 @@ def renewal(part: Part) -> None:
 
 
 def logins(part: Part) -> None:
-    """Each auth method, at a Vault with TLS, and the renewal of tokens."""
+    """Tests each auth method and token renewal against a Vault that uses TLS."""
     vault, mesh = Vault(part, tls=True), Mesh(part)
     vault.policy("ca", CONSUL_MANAGED)
     refused = mesh.set_config("vault", vault.ca_config(Token=vault.token("ca")))
@@ -299,7 +301,7 @@ def logins(part: Part) -> None:
 
 
 def faults(part: Part) -> None:
-    """Calls and keys go on, signing fails with a reason, and all recovers."""
+    """Tests Vault outages: calls and KV writes keep working, signing fails with a reason, and then recovers."""
     vault, mesh = Vault(part), Mesh(part)
     vault.policy("ca", CONSUL_MANAGED)
     token = vault.token("ca")
@@ -336,7 +338,7 @@ def faults(part: Part) -> None:
 
     @contextlib.contextmanager
     def other_role() -> Iterator[None]:
-        # Otherwise weft repairs the role at once.
+        # Make the role read-only for weft, which would otherwise repair it immediately.
         vault.policy("ca", CONSUL_MANAGED | {"inter/roles/*": "read"})
         vault.write(
             "inter/roles/leaf-cert",
@@ -431,7 +433,7 @@ def file_settings(vault: Vault, mount: str = "inter", **keys: object) -> dict[st
 
 
 def leader(part: Part) -> None:
-    """A new cluster starts with Vault, and each leader can sign."""
+    """Checks that a new cluster starts with Vault as its CA, and that each new leader can sign."""
     vault = Vault(part)
     vault.policy("ca", CONSUL_MANAGED)
     vault.write("sys/auth/approle", type="approle")
@@ -468,7 +470,7 @@ def leader(part: Part) -> None:
 
 
 def secondary(part: Part) -> None:
-    """Under a primary datacenter with Vault, one secondary has its key in Vault, and one has its own."""
+    """Tests a primary datacenter that uses Vault, with one secondary on Vault and one on the built-in CA."""
     vault = Vault(part)
     vault.policy("ca", CONSUL_MANAGED | CROSS_SIGNING)
     vault.write("sys/mounts/root", type="pki", config={"max_lease_ttl": "87600h"})
@@ -525,7 +527,7 @@ def secondary(part: Part) -> None:
 
 
 def auto_encrypt(part: Part) -> None:
-    """Vault signs the certificate of a client agent's HTTPS port."""
+    """Checks that Vault signs the certificate of a client agent's HTTPS port."""
     vault = Vault(part)
     vault.policy("ca", CONSUL_MANAGED)
     server, client = (
@@ -579,7 +581,7 @@ def auto_encrypt(part: Part) -> None:
 
 
 def storage(part: Part) -> None:
-    """Two Vault servers keep their data and their lock in the cluster whose CA they are."""
+    """Tests two Vault servers that store their data and their lock in weft, and also act as weft's CA."""
     mesh = Mesh(part, servers=3)
     rules = """key_prefix "vault/" { policy = "write" }
 service "vault" { policy = "write" }

@@ -1,6 +1,7 @@
 """Sets up Vault's auth methods, each with a role that has the policy `ca`.
 
-Each function returns the method's `Params`, and further keys of the CA's settings."""
+Each function returns the method's `Params` and any additional CA settings.
+"""
 
 import base64
 import json
@@ -44,7 +45,7 @@ def kubernetes(part: Part, vault: Vault) -> tuple[dict[str, str], dict[str, str]
         "account",
         signed_jwt(part, {"sub": name, "aud": ["vault"], "kubernetes.io": account}),
     )
-    # Stands in for the TokenReview API.
+    # Mock the Kubernetes TokenReview API.
     part.serve(
         "127.0.0.1",
         6443,

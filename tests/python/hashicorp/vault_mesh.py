@@ -1,4 +1,4 @@
-"""A real Vault, and a mesh whose services call each other all the time."""
+"""Runs a real Vault, and a mesh in which one service calls another continuously."""
 
 import collections
 import contextlib
@@ -54,12 +54,12 @@ class Part:
         ).stdout
 
     def certificate(self, name: str, options: str) -> tuple[str, str]:
-        """The files of a self-signed certificate and of its key."""
+        """Creates a self-signed certificate, and returns the paths of the certificate and its key."""
         self.openssl(f"req -x509 -nodes -days 900 -subj /CN={name} -keyout {name}.key -out {name}.pem {options}")
         return str(self.folder / f"{name}.pem"), str(self.folder / f"{name}.key")
 
     def weft(self, agent: Agent, *arguments: str) -> tuple[int, str]:
-        """Exit code and output of an operator's command."""
+        """Runs a weft command with the operator's token, and returns its exit code and output."""
         environment = agent.environment | {
             "WEFT_HTTP_ADDR": f"{agent.address}:8500",
             "WEFT_HTTP_TOKEN": agent.api.token,
@@ -77,7 +77,7 @@ class Part:
         return done.returncode, self.outputs[-1]
 
     def serve(self, address: str, port: int, answer: object) -> None:
-        """Starts a server that responds to every request with this JSON."""
+        """Starts a server that responds to every request with `answer` as JSON."""
 
         class Handler(http.server.BaseHTTPRequestHandler):
             def respond(self) -> None:
@@ -98,7 +98,7 @@ class Part:
         self.stack.callback(server.shutdown)
 
     def check_secrecy(self) -> None:
-        """Looks for credentials in outputs, in the agents' logs and in their data directories."""
+        """Checks that no credential appears in command outputs, agent logs or data directories."""
         agents = [log for log in self.folder.glob("*-dc?.log")]
         files = agents + [file for log in agents for file in log.with_suffix("").rglob("*") if file.is_file()]
         places = {"an output": "".join(self.outputs).encode()}
@@ -112,7 +112,7 @@ class Part:
 
 
 class Vault:
-    """An initialized and unsealed Vault, which keeps its data in files unless `storage` says otherwise."""
+    """An initialized and unsealed Vault. It uses file storage unless `storage` is given."""
 
     def __init__(
         self,
@@ -122,7 +122,7 @@ class Vault:
         tls: bool = False,
         first: Any = None,
     ) -> None:
-        """`first`: the Vault that has initialized this storage."""
+        """Starts Vault. `first` is another Vault that has already initialized the same storage, if any."""
         self.part, self.port, self.context = part, port, None
         self.address = f"{'https' if tls else 'http'}://127.0.0.1:{port}"
         listener: dict[str, Any] = {
@@ -165,7 +165,7 @@ class Vault:
         until(lambda: self.send("GET", "sys/mounts")[0], 200)
 
     def send(self, method: str, path: str, body: object = None) -> tuple[int, str]:
-        """Status and body of the response; 0: there is none."""
+        """Returns the status and body of the response, or 0 and the error message if the request fails."""
         options = {"context": self.context} if self.context else {}
         kind = http.client.HTTPSConnection if self.context else http.client.HTTPConnection
         with contextlib.closing(kind("127.0.0.1", self.port, timeout=COMMAND_SECONDS_MAX, **options)) as connection:
@@ -230,7 +230,7 @@ class Vault:
 
 
 class Mesh:
-    """A cluster with the production profile, in which `shop` calls `orders` on another client agent until the part ends."""
+    """A cluster with the production profile, in which `shop` continuously calls `orders` on another client agent."""
 
     def __init__(self, part: Part, servers: int = 1, **settings: Any) -> None:
         addresses = {f"s{number}": f"127.0.54.{number}" for number in range(1, servers + 1)} | {
@@ -284,14 +284,14 @@ class Mesh:
             self.calls[self.call()] += 1
 
     def check_calls(self, when: str) -> None:
-        """Waits for some more calls, and checks all since the last time."""
+        """Waits for 10 more calls, and checks that no call has failed since the previous check."""
         wanted = self.calls.total() + 10
         until(lambda: self.calls.total() >= wanted)
         calls, self.calls = self.calls, collections.Counter()
         self.part.check(f"{when}: no call fails", dict(calls), {"ok": max(calls["ok"], 10)})
 
     def set_config(self, provider: str, config: dict[str, Any], **options: object) -> str:
-        """The output of `weft connect ca set-config` if it fails, otherwise nothing."""
+        """Runs `weft connect ca set-config`. Returns its output if it fails, and an empty string otherwise."""
         file = self.part.file("ca.json", json.dumps({"Provider": provider, "Config": config} | options))
         code, output = self.part.weft(self.caller, "connect", "ca", "set-config", f"-config-file={file}")
         return output if code else ""
@@ -310,7 +310,7 @@ class Mesh:
         return next(root["RootCert"] for root in self.api.get("/connect/ca/roots")["Roots"] if root["Active"])
 
     def new_leaf(self, agent: Agent | None = None) -> str:
-        """The certificate of a service that has had none, or the reason id with which it is refused."""
+        """Requests a certificate for a new service name. Returns the certificate, or the reason ID of the refusal."""
         self.leaves += 1
         return leaf(self.part, agent or self.caller, f"new-{self.leaves}")
 
@@ -323,7 +323,7 @@ class Mesh:
         )
 
     def check_moved(self, when: str, root: str) -> None:
-        """Both proxies get certificates of this root, and no call fails meanwhile."""
+        """Checks that both proxies get certificates that chain to `root`, and that no call fails meanwhile."""
         leaves = [(self.caller, "shop"), (self.called, "orders")]
         moved = last_result(
             lambda: all(leads_to(self.part, leaf(self.part, agent, name), root) for agent, name in leaves)
@@ -339,7 +339,7 @@ class Mesh:
         )
 
     def replace_leader(self) -> None:
-        """Kills the leader, and starts it again once another server leads."""
+        """Kills the leader, and restarts it once another server has been elected."""
         before = until(self.leader)
         before.kill()
         self.part.check(
@@ -352,7 +352,7 @@ class Mesh:
 
 
 def leaf(part: Part, agent: Agent, service: str) -> str:
-    """A service's certificate with its chain, or the reason id with which it is refused."""
+    """Returns a service's certificate chain, or the reason ID if the request is refused."""
     with contextlib.closing(http.client.HTTPConnection(agent.address, 8500, timeout=COMMAND_SECONDS_MAX)) as connection:
         connection.request(
             "GET",
@@ -365,7 +365,7 @@ def leaf(part: Part, agent: Agent, service: str) -> str:
 
 
 def leads_to(part: Part, chain: str, root: str) -> bool:
-    """Whether the root has signed the certificate or its issuer. Cross-signed roots, which follow in the chain, do not count."""
+    """Returns whether `root` signed the certificate or its issuer. Cross-signed roots in the chain are ignored."""
     if END not in chain:
         return False
     first, second, *_ = [*(text + END for text in chain.split(END)[:-1]), ""]

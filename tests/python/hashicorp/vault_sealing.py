@@ -1,4 +1,4 @@
-"""The part of the test of Vault that is about the sealing key."""
+"""The part of the Vault test that covers the sealing key."""
 
 import json
 
@@ -8,7 +8,7 @@ from .vault_mesh import Part, Vault, leaf
 
 
 def sealing(part: Part) -> None:
-    """The sealing key from the transit engine."""
+    """Tests a sealing key that is protected by Vault's transit engine."""
     vault = Vault(part)
     vault.write("sys/mounts/transit", type="transit")
     for name in ("weft", "other"):
@@ -37,7 +37,7 @@ def sealing(part: Part) -> None:
         )
 
     def check_runs(when: str, agent: Agent, is_sealed: bool = True) -> str:
-        """Signing needs the server's key, which is sealed. Returns the active root's id."""
+        """Checks that the agent can sign, which requires unsealing its server key. Returns the active root's ID."""
         agent.wait_ready()
         signs = last_result(lambda: "BEGIN CERTIFICATE" in leaf(part, agent, f"new-{len(part.outputs)}"))
         sealed = (agent.data_dir / "raft/server-key.pem").read_bytes().startswith(b"weft sealed")

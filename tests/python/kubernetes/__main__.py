@@ -1,8 +1,9 @@
-"""Pods and a machine in one mesh, on a real Kubernetes cluster. Needs root.
+"""Tests a mesh that spans pods and an external machine, on a real Kubernetes cluster. Needs root.
 
     python3 -B -m tests.python.kubernetes WEFT [long | operation | upgrade EARLIER-WEFT COMMIT [--without-routing] | figures | gateway-api CHECKOUT | manifests [FOLDER STEP...]]
 
-One line per check; exit 1 when any fails. PROXY_MODE=nftables is for kube-proxy."""
+Prints one line per check, and exits with 1 if any check fails. PROXY_MODE=nftables sets the mode of kube-proxy.
+"""
 
 import pathlib
 import sys

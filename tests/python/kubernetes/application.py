@@ -1,4 +1,4 @@
-"""The program in the test's pods, and its tools. It runs there, and on the machines of the cluster."""
+"""The test application and its helper commands. They run in the pods and on the machines of the cluster."""
 
 import contextlib
 import http.client
@@ -31,7 +31,7 @@ class Named(http.server.BaseHTTPRequestHandler):
 
 
 class Echo(socketserver.StreamRequestHandler):
-    """Speaks first, as a database does."""
+    """An echo server that sends a greeting first, as some databases do."""
 
     def handle(self):
         self.wfile.write(b"hello\n")
@@ -44,7 +44,7 @@ def serve(address="", *ports):
     servers = [http.server.ThreadingHTTPServer((address, int(port)), Named) for port in ports or (8000, 8001)]
     for server in [*servers, socketserver.ThreadingTCPServer((address, 5432), Echo)]:
         threading.Thread(target=server.serve_forever, daemon=True).start()
-    # Requests that have begun are answered.
+    # Delay the exit by one second, so that requests in flight can finish.
     signal.signal(signal.SIGTERM, lambda *_: (time.sleep(1), os._exit(0)))
     signal.pause()
 
@@ -61,11 +61,11 @@ def get(url):
 
 
 def kind_of(error):
-    """Tells a refusal by the mesh from other failures, such as that of a name lookup."""
+    """Classifies an error, to distinguish a refusal by the mesh from other failures such as DNS errors."""
     if isinstance(error, urllib.error.HTTPError):
         return f"{error.code} {error.headers['x-weft-reason']}"
     cause = error.reason if isinstance(error, urllib.error.URLError) else error
-    # Which of these a client gets depends on whether it had sent its request.
+    # A closed connection raises either error, depending on whether the client had already sent its request.
     return "closed" if isinstance(cause, ConnectionResetError | BrokenPipeError) else type(cause).__name__
 
 
@@ -74,7 +74,10 @@ def greeting(host):
 
 
 def keep_calling(name, host, url=""):
-    """Uses one connection to `host`, and new ones to `url`, until /tmp/NAME exists. Prints each failure."""
+    """Sends traffic until /tmp/NAME exists, and prints each failure.
+
+    Uses one long-lived connection to `host`, and a new connection for each request to `url`.
+    """
     lasting, calls = host and socket.create_connection((host, 5432), 30).makefile("rwb", 0), 0
     assert not lasting or lasting.readline() == b"hello\n"
     print("calling", flush=True)
@@ -90,7 +93,7 @@ def keep_calling(name, host, url=""):
 
 
 def serve_quickly():
-    """Answers with 1,000 bytes, on connections that stay open."""
+    """Responds to each request with 1,000 bytes, and keeps the connection open."""
     response = b"HTTP/1.1 200 OK\r\nContent-Length: 1000\r\n\r\n" + b"x" * 1000
     server = socket.create_server(("", 8000))
     while True:
@@ -100,7 +103,7 @@ def serve_quickly():
 
 
 def load(host, seconds):
-    """Sends 1,000 requests a second. Prints their number, and their median time in microseconds."""
+    """Sends 1,000 requests a second. Prints the number of requests and the median latency in microseconds."""
     server, times, began = socket.create_connection((host, 80)), [], time.monotonic()
     while time.monotonic() < began + int(seconds):
         time.sleep(max(0, began + len(times) / 1000 - time.monotonic()))
@@ -117,7 +120,7 @@ def now():
 
 
 def listen(name, *texts):
-    """Prints the texts that pass the node's bridge until /tmp/NAME exists."""
+    """Captures packets on the node's veth interfaces until /tmp/NAME exists, then prints which `texts` appeared."""
     wire, seen = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(3)), set()
     wire.settimeout(0.2)
     print("calling", flush=True)

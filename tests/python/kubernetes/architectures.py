@@ -1,9 +1,12 @@
-"""The chart and the image of a release, on a cluster with an amd64 node and an emulated arm64 node. Needs root and an amd64 machine.
+"""Tests a release's chart and image on a cluster with an amd64 node and an emulated arm64 node.
 
     python3 -B -m tests.python.kubernetes.architectures RELEASE-FOLDER
 
-node1 imports the multi-architecture image. node2 gets the files of the arm64 image under the same name, and qemu runs its programs.
-qemu has no netfilter, so node2 runs only servers and the controller. One line per check; exit 1 when any fails."""
+node1 imports the multi-architecture image. node2 gets the files of the arm64 image under the same name, and runs
+its programs with qemu. qemu does not support netfilter, so node2 runs only servers and the controller.
+
+Needs root and an amd64 machine. Prints one line per check, and exits with 1 if any check fails.
+"""
 
 import hashlib
 import pathlib
@@ -17,7 +20,7 @@ from .cluster import PATIENCE, KubeCluster, resource, workload
 from .journey import CLOSED, Journey
 
 QEMU = "qemu-aarch64-static"
-# Inside the cluster.
+# Path of BusyBox inside the cluster.
 BUSYBOX = "/run/kube/tools/deb/bin/busybox"
 VALUES = r"nodes.nodeSelector.kubernetes\.io/hostname=node1,controller.nodeSelector.kubernetes\.io/hostname=node2"
 
@@ -41,7 +44,8 @@ class MixedArchitectures(Journey):
 
     def import_images(self):
         cluster, root = self.cluster, self.unpack("arm64")
-        # The cluster shares the host's user namespace, so a binfmt_misc handler would apply to the whole machine. Scripts start qemu instead.
+        # Wrapper scripts start qemu. A binfmt_misc handler would affect the whole machine, because the cluster
+        # shares the host's user namespace.
         (root / "arm64").mkdir()
         shutil.copy(shutil.which(QEMU), root / QEMU)
         cluster.on("control", "cp", BUSYBOX, root / "sh", check=True)

@@ -1,8 +1,10 @@
-"""What the chart renders, without a cluster. Needs the helm of `tools/kube-cluster.sh install`.
+"""Checks the rendered Helm chart, without a cluster.
 
     python3 -B -m tests.python.kubernetes.chart
 
-One line per check; exit 1 when any fails."""
+Needs the helm that `tools/kube-cluster.sh install` installs. Prints one line per check, and exits with 1 if any
+check fails.
+"""
 
 import json
 import os
@@ -19,7 +21,7 @@ HELM = pathlib.Path(os.environ.get("PEERS") or pathlib.Path.home() / ".cache/wef
 USUAL = ['"/opt/cni/bin"', '"/etc/cni/net.d"']
 K3S = ['"/var/lib/rancher/k3s/data/cni"', '"/var/lib/rancher/k3s/agent/etc/cni/net.d"']
 ALL_PODS = "uninstallHook=true,snapshots.schedule=@daily,snapshots.claimName=backups"
-# Values, the texts that they must produce, and those that they must not.
+# Each case has the chart values, the strings that the output must contain, and the strings that it must not.
 CASES = [
     (
         "platform=",
@@ -47,7 +49,7 @@ REFUSED = {
     "snapshots.schedule=@daily": "needs snapshots.claimName",
     "metrics.podMonitor.enabled=true": "needs metrics.enabled",
 }
-# `helm upgrade --reuse-values` puts these in place of values.yaml.
+# The values of an earlier chart. `helm upgrade --reuse-values` uses them instead of the current values.yaml.
 VALUES_OF_0_2 = {
     "imagePullSecrets": [],
     "datacenter": "dc1",

@@ -1,4 +1,4 @@
-"""A real Kubernetes cluster with two nodes and a machine beside them, and what users do with it."""
+"""Runs and controls a real Kubernetes cluster with two nodes and one machine outside the cluster."""
 
 import contextlib
 import json
@@ -37,7 +37,7 @@ def resource(kind, name, metadata=None, **spec):
 
 
 def workload(name, node=None, replicas=1, metadata=None, service_type="ClusterIP"):
-    """A service account, a Deployment and a Service with one name."""
+    """Returns a service account, a Deployment and a Service that share one name."""
     template = {"metadata": {"labels": {"app": name}} | (metadata or {}), "spec": pod_spec(name, node)}
     ports = [{"name": "http", "port": 80, "targetPort": 8000}, {"name": "echo", "port": 5432}]
     return [
@@ -79,7 +79,7 @@ class KubeCluster:
         return [SCRIPT, "exec", self.dir, host, *map(str, arguments)]
 
     def on(self, host, *arguments, text=None, check=False):
-        """All that a command prints."""
+        """Runs a command on `host`, and returns its combined stdout and stderr."""
         done = subprocess.run(
             self.command(host, *arguments),
             input=text or "",
@@ -153,7 +153,10 @@ class KubeCluster:
 
     @contextlib.contextmanager
     def meanwhile(self, place, tool, *arguments):
-        """Runs a tool of the application in a pod or on a node. Yields a list that has its output afterwards."""
+        """Runs a command of application.py in a pod or on a node for the duration of the block.
+
+        Yields a list that is filled with the command's output when the block ends.
+        """
         name, printed, is_node = f"weft-test-{uuid.uuid4()}", [], place in NODES
         host, python, program = (
             (place, ["/usr/bin/python3"], APPLICATION)
@@ -174,7 +177,7 @@ class KubeCluster:
                 pathlib.Path("/tmp", name).unlink(missing_ok=True)
 
     def start_machine(self):
-        """Starts the agent of the machine `vm`; it ends with the cluster."""
+        """Starts the agent on the machine `vm`. The agent runs until the cluster is stopped."""
         flags = f"-join-token-file={self.folder}/vm.token -data-dir={self.folder}/vm -hcl='leave_on_terminate = false'"
         self.on(
             "vm",

@@ -1,4 +1,7 @@
-"""Changes, failures and bad input. `tools/test.sh long` runs these between the journey's upgrade and its uninstallation."""
+"""Tests changes, failures and bad input.
+
+`tools/test.sh long` runs these steps after the journey's proxy upgrade and before it uninstalls weft.
+"""
 
 import json
 import os
@@ -9,7 +12,7 @@ from .journey import CLOSED, DENIED_REQUEST, Journey
 
 SCALE = int(os.environ.get("WEFT_LONG_SCALE", "1"))
 SERVERS = "app.kubernetes.io/name=weft-server"
-# The connections of a closed pod are redirected to ports at which no proxy listens.
+# The error for a blocked pod. Its connections are redirected to ports on which no proxy listens.
 REJECTED = "failed: ConnectionRefusedError"
 
 
@@ -80,7 +83,7 @@ class Faults(Journey):
         cluster.kubectl("other", "annotate", "namespace", "other", "weft/name-suffix=Test")
         self.soon("a name that is not valid gets an Event", lambda: cluster.events("other"), "InvalidName")
         self.soon("and its pod is closed", lambda: cluster.get("mail", "web.other/", "plain"), REJECTED)
-        # By address, because its name lookups fail too.
+        # Call by IP address, because DNS lookups fail in the blocked pod too.
         self.now("also for its own calls", cluster.get("web", f"{cluster.address('db')}:8000/", "other"), REJECTED)
         cluster.kubectl("other", "annotate", "--overwrite", "namespace", "other", "weft/name-suffix=test")
         self.soon(
@@ -107,7 +110,8 @@ class Faults(Journey):
             ),
             "",
         )
-        # Enough calls to have a tunnel to the pod that is deleted, and to choose it afterwards.
+        # Make enough calls to open a tunnel to the pod that will be deleted, and to select that pod again
+        # afterwards.
         calls = "import application; print({application.fetch('api/')[:4] for _ in range(12)})"
         cluster.python("web", calls)
         cluster.kubectl("shop", "delete", "pod", cluster.pods("shop", "app=api")[0]["metadata"]["name"])
@@ -232,7 +236,7 @@ class Faults(Journey):
             "destination": {"prefixRewrite": "/new/", "numRetries": 2, "requestTimeout": "5s"},
         }
         rule = {"action": "allow", "http": {"pathPrefix": "/new/", "methods": ["GET"]}}
-        # Each needs one that follows it.
+        # The resources are in reverse order of dependency, so each depends on a later one.
         cluster.apply(
             "shop",
             resource(
@@ -320,7 +324,7 @@ class Faults(Journey):
             "serviceintentions,servicerouter,servicesplitter,serviceresolver,servicedefaults,service,deployment",
             "cart",
         )
-        # The Gateway's route keeps one.
+        # Only the entry for `front` remains, because the Gateway's route needs it.
         self.report.check(
             "entries go with their resources",
             last_result(lambda: cluster.weft("config", "list", "-kind", "service-defaults"), "front"),
@@ -415,7 +419,7 @@ class Faults(Journey):
         )
 
     def install_again(self):
-        """Before the proxies of the first installation have ended."""
+        """Reinstalls weft while the proxies of the first installation are still running."""
         cluster = self.cluster
         self.now(
             "the cluster's name cannot be changed",
@@ -432,7 +436,7 @@ class Faults(Journey):
         self.soon("and call each other", lambda: cluster.get("web", "api/"), "api-")
 
     def external_servers(self):
-        """After the uninstallation: the machine becomes the server of a new cluster."""
+        """Installs the chart with the machine as the server of a new cluster. Runs after `uninstall`."""
         cluster, keys = self.cluster, self.cluster.folder / "external"
         cluster.on(
             "vm",

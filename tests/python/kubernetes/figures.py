@@ -1,4 +1,4 @@
-"""What the mesh costs on Kubernetes, beside the same work without it."""
+"""Measures the overhead of the mesh on Kubernetes, compared with the same workload without the mesh."""
 
 import json
 import os
@@ -12,7 +12,8 @@ from .journey import CLOSED
 
 LOAD_SECONDS = 10
 SAMPLES = 10
-# Runs on a node. Prints the milliseconds from each change of a pod's readiness in the API until its agent's DNS has it.
+# A script that runs on a node. For each change of a pod's readiness in the Kubernetes API, it prints the
+# milliseconds until the node's agent reflects the change in DNS.
 READINESS = """
 import json, socket, subprocess, sys, time
 query = b"\\0\\1\\0\\0\\0\\1" + bytes(6) + b"\\2db\\7service\\6consul\\0\\0\\1\\0\\1"
@@ -71,7 +72,7 @@ class Figures:
         return sum(self.kib("node2", "/weft (proxy|capture|agent -node=node)", "RssAnon"))
 
     def large_cluster(self):
-        """1,000 Services with two ready pods each, on nodes that have no kubelet."""
+        """Measures controller memory with 1,000 Services of two ready pods each, on nodes without a kubelet."""
         cluster = self.cluster
 
         def send(*arguments, objects):

@@ -1,7 +1,9 @@
-"""Replays the 49 core tests of the Gateway API 1.6.1 from a checkout of its repository. This is no run of its conformance suite.
+"""Replays the 49 core tests of Gateway API 1.6.1 from a checkout of its repository.
 
-The definitions and manifests are applied as they are, but for the backends: these are this test's application, and nginx for gRPC. Requests and
-their expected responses are read from the Go sources. All namespaces are in the mesh, and all calls are allowed."""
+This is not a run of the official conformance suite. The definitions and manifests are applied unchanged, except
+that the backends are this test's application, and nginx for gRPC. Requests and expected responses are parsed
+from the Go sources. All namespaces are in the mesh, and all calls are allowed.
+"""
 
 import collections
 import json
@@ -14,8 +16,10 @@ from .cluster import PATIENCE, manifest
 
 INFRA, MESH, WEB = (f"gateway-conformance-{name}" for name in ("infra", "mesh", "web-backend"))
 GOOD = "Accepted ResolvedRefs"
-# By test: the status of those of its objects that are not simply accepted, resolved and programmed. A Gateway has the reason of
-# `Accepted`, and for each listener the number of routes and the reasons; a route has its reasons. `*` stands for all other Gateways.
+# Expected statuses by test and object, for objects that are not simply accepted, resolved and programmed.
+#
+# A Gateway's status is the reason of `Accepted`, followed by the route count and the reasons of each listener. A
+# route's status is its reasons. `*` matches all other Gateways.
 STATUSES = {
     "gateway-invalid-listeners-unsupported-protocol": {
         "gateway-only-unsupported-protocols": "False ListenersNotValid, invalid 0 UnsupportedProtocol ResolvedRefs Invalid no kinds",
@@ -53,7 +57,7 @@ STATUSES = {
     },
     "httproute-invalid-reference-grant": {"reference-grant": "Accepted RefNotPermitted"},
     "httproute-partially-invalid-via-invalid-reference-grant": {"invalid-reference-grant": "Accepted RefNotPermitted"},
-    # Its manifest also names a Service that does not exist, with the weight 0.
+    # This test's manifest also refers to a Service that does not exist, with weight 0.
     "mesh/grpcroute-weight": {"mesh-grpc-weighted-backends": "Accepted"},
 }
 OTHERS = """gateway-modify-listeners gateway-observed-generation-bump gateway-secret-reference-grant-all-in-namespace
@@ -82,7 +86,7 @@ def pairs(text):
 
 
 def cases(source):
-    """The expected responses in the source of a test."""
+    """Parses the Go source of a test, and yields each request with its expected response."""
     source = re.sub(
         r"(?m)^\s*//.*\n|(Request: &http.ExpectedRequest\{)\s*Request:", lambda found: found[1] or "", source
     )
@@ -110,7 +114,7 @@ def cases(source):
 
 
 def summary(one):
-    """The status of an object in a line; empty while it is of an earlier generation."""
+    """Returns an object's status as one line, or an empty string if the status is from an earlier generation."""
     status = one.get("status", {})
     holders = [status, *status.get("listeners", []), *status.get("parents", [])]
     if any(
@@ -253,7 +257,7 @@ class Replay:
         return [grpc(3000)] if name.startswith("grpc") else [http, grpc(7070)] if name.startswith("echo") else [http]
 
     def request(self, test, case, count=1):
-        """The status and the headers of each response."""
+        """Sends the request `count` times, and returns the status and headers of each response."""
         curl = [
             "curl",
             "-sm10",
@@ -302,7 +306,7 @@ class Replay:
 
     def differences(self, test, case):
         status, headers = (self.request(test, case) or [(0, {})])[0]
-        # A gRPC client takes status 404 for the code 12.
+        # gRPC clients treat HTTP 404 as gRPC status 12 (Unimplemented), so the two are equivalent.
         status = 404 if headers.get("grpc-status") == "12" else status
         is_right = [
             status == case.status,
@@ -343,7 +347,7 @@ class Replay:
         return last_result(lambda: list(wrong()), []) if objects else []
 
     def changes(self, test, objects):
-        """What a test does after it has applied its manifest."""
+        """Makes the changes that the upstream test makes after applying its manifest. Returns any mismatches."""
         named = {one["metadata"]["name"]: one for one in objects}
         added = {"name": "added", "port": 80, "protocol": "HTTP", "hostname": "data.example"}
         if test == "gateway-modify-listeners":

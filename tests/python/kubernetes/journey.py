@@ -1,4 +1,4 @@
-"""From `helm install` to `helm uninstall`, as the guide has it. The gate runs this."""
+"""Follows the Kubernetes guide from `helm install` to `helm uninstall`. These steps run by default."""
 
 import time
 
@@ -14,13 +14,13 @@ from .cluster import (
     workload,
 )
 
-# A proxy has accepted the connection, and closed it without a response.
+# The error when a proxy accepts the connection and closes it without a response.
 CLOSED = "failed: closed"
 DENIED_REQUEST = "failed: 403 intention."
 
 
 def gateway_definition(kind, group):
-    """Stands in for a definition of the Gateway API, which is in no package. It has no defaults and checks nothing."""
+    """Returns a stub for a Gateway API CRD, without defaults or validation. No package provides the real CRDs."""
     plural = kind.lower() + ("es" if kind.endswith("s") else "s")
     version = {
         "name": "v1",
@@ -138,7 +138,7 @@ class Journey(TextChecks):
         )
 
     def namespaces(self):
-        """`staging` has a `web` too, whose name is taken in `default`."""
+        """Tests a second `web` in the namespace `staging`. That name is already taken in weft's `default`."""
         cluster = self.cluster
         cluster.rolled_out("staging", "deployment/web")
         own = cluster.pods("staging", "app=web")[0]["metadata"]["name"]
@@ -170,7 +170,8 @@ class Journey(TextChecks):
     def machine(self):
         cluster = self.cluster
         printed = cluster.weft("join-token", "create", "-node=vm", "-service=ledger")
-        # kubectl relays both outputs separately, so the token can arrive in the middle of a line of the note.
+        # kubectl relays stdout and stderr separately, so the token can appear in the middle of a line from
+        # stderr.
         assert "weft-join" in printed, printed
         (cluster.folder / "vm.token").write_text(printed[printed.index("weft-join") :].split()[0])
         cluster.start_machine()
@@ -233,7 +234,7 @@ class Journey(TextChecks):
         self.further_port()
 
     def further_port(self):
-        """The route to `front` has given its second port the name `front-echo`."""
+        """Tests intentions for the second port of `front`, which is named `front-echo` since the route was added."""
         cluster = self.cluster
         cluster.weft("intention", "create", "-allow", "web", "front")
         self.soon(

@@ -1,8 +1,9 @@
-"""Wrong values, unusual and new nodes, and the operation of the chart, on a cluster of its own. Needs root.
+"""Tests wrong chart values, unusual and new nodes, and operation of the chart, on a separate cluster.
 
     python3 -B -m tests.python.kubernetes.nodes WEFT
 
-One line per check; exit 1 when any fails."""
+Needs root. Prints one line per check, and exits with 1 if any check fails.
+"""
 
 import json
 import pathlib
@@ -62,7 +63,7 @@ class NodeScenarios(Journey):
         )
 
     def marks(self):
-        """What the controller has written on nodes and namespaces."""
+        """Returns the keys of the labels and taints that weft has set on nodes and namespaces."""
         text = self.cluster.kubectl("weft", "get", "nodes,namespaces", "-o", "json")
         return [
             key
@@ -76,7 +77,7 @@ class NodeScenarios(Journey):
         )
 
     def empty_node2(self):
-        """Leaves node2 without any part of weft, as a new node is."""
+        """Removes every part of weft from node2, so that it resembles a new node."""
         cluster = self.cluster
         cluster.kubectl("weft", "label", "node", "node2", f"{FARGATE}=fargate")
         self.soon(
@@ -243,7 +244,7 @@ class NodeScenarios(Journey):
             "Saved and verified",
         )
         cluster.kubectl("weft", "delete", "job", "snapshot")
-        # The first revision that worked.
+        # Revision 2 is the first revision that worked.
         cluster.on("control", "helm", "rollback", "weft", "2", "-n", "weft", "--wait", PATIENCE, check=True)
         cluster.apply("shop", pod("afterwards"))
         self.starts("after a rollback, a new pod starts", "shop", "afterwards")

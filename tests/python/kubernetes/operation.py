@@ -1,4 +1,4 @@
-"""What an operator does with a running mesh of pods: wait for changes, watch and explain calls, scrape metrics, and back up."""
+"""Tests operator tasks on a running mesh of pods: waiting for changes, tap, explain, metrics and backups."""
 
 import json
 import subprocess
@@ -23,7 +23,10 @@ def service(name, *ports):
 
 
 class Operation(Journey):
-    """Needs the chart with `metrics.enabled=true`. The pod `archive` has two Services, and nothing listens at its port 8009."""
+    """Operator tasks for a chart that is installed with `metrics.enabled=true`.
+
+    The pod `archive` has two Services, and nothing listens on its port 8009.
+    """
 
     def run(self):
         cluster = self.cluster

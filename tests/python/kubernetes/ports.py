@@ -1,16 +1,19 @@
-"""Config entries and denials at the ports of a pod, and calls that must not depend on the servers or on a selector."""
+"""Tests config entries and denials per pod port, and calls that must not depend on servers or on a selector."""
 
 import time
 
 from .cluster import manifest, resource, workload
 from .journey import CLOSED, DENIED_REQUEST, Journey
 
-# Longer than the time after which a proxy ends the connections to a service that it has lost.
+# Longer than the delay after which a proxy closes its connections to a service that has disappeared.
 PAST_THE_DRAIN_SECONDS = 35
 
 
 class Ports(Journey):
-    """The Service `db` has an HTTP port and one at which the server speaks first; `members` is headless and has no ports."""
+    """Tests with two Services that select the same pod.
+
+    `db` has an HTTP port and a server-first TCP port. `members` is headless and has no ports.
+    """
 
     def run(self):
         cluster = self.cluster

@@ -1,4 +1,4 @@
-"""`helm upgrade` from an earlier release and `helm rollback` to it, under calls."""
+"""Tests `helm upgrade` from an earlier release and `helm rollback` to it, while traffic is running."""
 
 import subprocess
 
@@ -12,7 +12,7 @@ ROUTING = "weft/kubernetes/clusters/kubernetes/shared/routing/"
 
 class Upgrade(Journey):
     def run(self, earlier_program, commit, earlier_has_routing):
-        """Version 0.1 has no routing records, so a rollback to it must remove them."""
+        """Upgrades and rolls back. Version 0.1 has no routing records, so a rollback to it must remove them."""
         cluster = self.cluster
         self.install_earlier(earlier_program, commit)
         cluster.namespace("shop", "enabled")
@@ -38,7 +38,7 @@ class Upgrade(Journey):
         self.helm("install", "weft", folder / "deploy/helm/weft", "--create-namespace", "--set", "image=weft:earlier")
 
     def follow_agents(self, name):
-        """Keeps the logs of the pods that are about to be replaced: they have the reasons of failed calls."""
+        """Saves the logs of the agent pods that are about to be replaced, because they explain failed calls."""
         for pod in self.cluster.kubectl("weft", "get", "pods", "-o", "name").split():
             if pod.startswith("pod/weft-agent"):
                 follow = self.cluster.command("control", "kubectl", "-n", "weft", "logs", "--follow", "--tail=0", pod)

@@ -1,1 +1,1 @@
-"""Tests that take minutes, or need an earlier release: `tools/test.sh long` runs them."""
+"""Tests that take minutes or need an earlier release. `tools/test.sh long` runs them."""

@@ -35,10 +35,10 @@ from .steps import run
 
 WITH_ARM64 = pathlib.Path(__file__).resolve().parents[3] / "tools/with-arm64.sh"
 INSIDE_WITH_ARM64 = "WEFT_TEST_INSIDE_WITH_ARM64"
-# `e_machine` of the ELF header, with the names that an agent reports.
+# Maps `e_machine` values of the ELF header to the architecture names that an agent reports.
 ELF_MACHINES = {62: "amd64", 183: "arm64"}
 
-# The odd length ends in a partial block of every cipher and checksum.
+# The length is odd, so that every cipher and checksum has to process a partial final block.
 PAYLOAD = random.Random(0).randbytes(8 * 1024 * 1024 + 13)
 SERVICE_PORTS = {"http": 8080, "tcp": 8081}
 UPSTREAM_PORTS = {"http": 5000, "tcp": 5001}
@@ -47,7 +47,8 @@ WILDCARD_DNS_PORTS = {"c1": 8601, "c2": 8602}
 # A loopback address that no agent has, and that the kernel would not choose as the source of a response.
 SECONDARY_ADDRESS = "127.0.93.250"
 RAFT_SNAPSHOT_THRESHOLD = 64
-# The catalog entries of the server itself are left out: a restore onto a new server replaces them asynchronously.
+# API responses that must survive a restart or restore. The server's own catalog entries are excluded, because a
+# restore onto a new server replaces them asynchronously.
 STATE_PATHS = (
     "/kv/?recurse",
     "/session/list",
@@ -81,13 +82,13 @@ class WeftBuild:
         return output_of(self.program, *arguments, env=environment)
 
     def expect_process(self, what, pid):
-        """Reads the memory map, because `/proc/PID/exe` of an emulated process is qemu."""
+        """Checks that process `pid` runs this build. Reads the memory map, because `/proc/PID/exe` may be qemu."""
         rows = (line.split(maxsplit=5) for line in pathlib.Path(f"/proc/{pid}/maps").read_text().splitlines())
         expect(f"{what} runs {self.program}", [str(self.program)] in (row[5:] for row in rows), True)
 
 
 class MixedCluster(Cluster):
-    """A cluster in which each agent has a build. Proxies run in a separate process, as they do in production."""
+    """A cluster in which each agent can run a different build. Proxies run in a separate process, as in production."""
 
     def __init__(self, folder, name, number, builds, **settings):
         """`builds` maps the short names of agents to their builds. `number` selects addresses in 127.0.93.0/24."""
@@ -166,7 +167,8 @@ class MeshScenario:
             )
             for token in ("", cluster.token_of("reader")):
                 expect_forbidden(Api(agent.address, token), "/kv/forbidden")
-        # OpenSSL is an independent peer: two builds of the same TLS library could share a mistake.
+        # Connect with OpenSSL as an independent peer, because two builds of the same TLS library could share a
+        # bug.
         keys = cluster.folder / f"{cluster.name}.keys"
         context = ssl.create_default_context(cafile=keys / "consul-agent-ca.pem")
         context.load_cert_chain(
@@ -180,7 +182,9 @@ class MeshScenario:
                 expect(f"HTTPS status of {server.node}", connection.getresponse().status, 200)
 
     def register_services(self, amd64_server, arm64_server):
-        """The leaders differ, so every call has a certificate that amd64 has signed and a certificate that arm64 has signed."""
+        """Registers services under two leaders, so each call uses one amd64-signed and one arm64-signed
+        certificate.
+        """
         for _, target in self.directions:
             for protocol in SERVICE_PORTS:
                 entry = {"Kind": "service-defaults", "Name": echo_name(protocol, target), "Protocol": protocol}
@@ -210,7 +214,7 @@ class MeshScenario:
         expect(f"{server.node} has signed {certificates} certificates (counted {signed})", signed >= certificates, True)
 
     def register(self, agent, name, port, upstreams):
-        """Uses the API rather than the configuration, so that the registration is only in the data directory."""
+        """Registers a service through the API, so that the registration is stored only in the data directory."""
         sidecar = {"Proxy": {"LocalServiceAddress": agent.address, "Upstreams": upstreams}}
         service = {"Name": name, "Port": port, "Meta": {"owner": "Zoë"}, "Connect": {"SidecarService": sidecar}}
         Api(agent.address, self.cluster.token_of(name)).put("/agent/service/register", service)
@@ -229,7 +233,7 @@ class MeshScenario:
                 )
 
     def check_calls(self):
-        """Small calls wait for the configuration to arrive. The large calls get a single attempt."""
+        """Retries small calls until the configuration has arrived, then makes each large call exactly once."""
         for source, target in self.directions:
             route = f"from {source.node} to {target.node}"
             wait_for(f"HTTP call {route}", functools.partial(probe, call_http, source), (200, b"ping"))
@@ -284,7 +288,8 @@ class MeshScenario:
         other = dict(zip(builds, reversed(builds), strict=True))
         registrations = [agent.api.get("/agent/services") for agent in self.clients]
         self.kill_all()
-        # The servers are still down, so the client agents can only know their services from their data directories.
+        # The servers are still down, so the client agents can only load their services from their data
+        # directories.
         for agent, expected in zip(self.clients, registrations, strict=True):
             cluster.start_as(agent, other[cluster.builds[agent]])
             expect(f"registrations of {agent.node}", agent.api.get("/agent/services"), expected)
@@ -331,7 +336,10 @@ def run_mesh(folder, builds):
 
 
 def run_log_store(backend, folder, builds):
-    """Each cluster has a single server, because replication from a peer could hide a misread data directory."""
+    """Checks that each architecture reads the other's Raft log and snapshot.
+
+    Each cluster has a single server, because replication from a peer could hide a misread data directory.
+    """
     settings = {
         "raft_logstore": {"backend": backend},
         "raft_snapshot_threshold": RAFT_SNAPSHOT_THRESHOLD,
@@ -356,7 +364,11 @@ def run_log_store(backend, folder, builds):
 
 
 def run_snapshots(folder, builds):
-    """Follows the guide's recovery after the loss of all servers: the old configuration, and an empty data directory."""
+    """Restores each architecture's snapshot on the other architecture.
+
+    Follows the guide's recovery after the loss of all servers: the old configuration and an empty data
+    directory.
+    """
     for number, (writer, reader) in enumerate((builds, builds[::-1]), 1):
         with MixedCluster(folder, f"dc{number}", number, {"s1": writer}) as cluster:
             cluster.start_all()
@@ -376,7 +388,10 @@ def run_snapshots(folder, builds):
 
 
 def populate(api):
-    """Writes each kind of data, with values that depend on integer width, sign and encoding. Returns a token for `app/`."""
+    """Writes each kind of data, with values that are sensitive to integer width, sign and encoding.
+
+    Returns a token that can read `app/`.
+    """
     api.put("/namespace", {"Name": "staging", "Description": "Größe ✓", "Meta": {"team": "shop"}})
     api.put(f"/kv/app/flags?flags={2**64 - 2}", "ü")
     binary = {"Verb": "set", "Key": "app/binary", "Value": base64.b64encode(PAYLOAD[:200_001]).decode()}
@@ -414,7 +429,10 @@ def read_state(api):
 
 
 def expect_state(server, expected, token, new_service):
-    """Also uses the secrets that no response shows: the hash of a token, and the sealed key of the CA."""
+    """Checks that the server's state equals `expected`.
+
+    Also exercises the secrets that no response contains: the hash of a token and the sealed key of the CA.
+    """
     for path, actual in read_state(server.api).items():
         if actual != expected[path]:
             file = server.folder / "difference.json"
@@ -473,7 +491,10 @@ def call_http(agent, payload):
 
 
 def call_tcp(agent, payload):
-    """Returns the bytes that arrive before the connection ends. Sends concurrently, because the echo would fill the buffers."""
+    """Sends `payload` and returns the echoed bytes that arrive before the connection ends.
+
+    Sends from another thread, because the echo would otherwise fill the socket buffers and block.
+    """
     received = bytearray()
     with (
         socket.create_connection((agent.address, UPSTREAM_PORTS["tcp"]), SOON) as connection,
@@ -487,7 +508,7 @@ def call_tcp(agent, payload):
 
 
 def probe(call, agent):
-    """Makes a small call. Returns None if the proxy does not listen yet, or closes the connection for a new intention."""
+    """Makes a small call. Returns None if the proxy is not listening yet or a new intention closes the connection."""
     try:
         return call(agent, b"ping")
     except (ConnectionError, http.client.IncompleteRead):

@@ -1,13 +1,14 @@
-"""Long tests of the time without servers.
+"""Long tests of agents and proxies during a server outage.
 
     python3 -m tests.python.long.away WEFT [STEP...]   STEP: autonomy or expiry; both by default
 
-Needs dig, openssl and Debian's faketime.
-Agents and proxies run as with the units in `deploy/systemd`: their sockets stay open while they restart. Prints a line with the
-figures of each step. The exit code is 1 if one fails; its logs are kept then.
+Needs dig, openssl and Debian's faketime. Agents and proxies run as they do with the units in `deploy/systemd`,
+so their sockets stay open while they restart. Prints one line of measurements per step. If a step fails, its
+logs are kept and the exit code is 1.
 
-The wall clocks of weft's processes jump from one simulated hour to the next. Timeouts keep their real length: if all clocks ran
-hundreds of times as fast instead, requests would exceed limits that no real request reaches."""
+The wall clock of weft's processes jumps from one simulated hour to the next, while timeouts keep their real
+length. Speeding up all clocks hundreds of times instead would cause timeouts that never occur in practice.
+"""
 
 import argparse
 import asyncio
@@ -44,18 +45,18 @@ READS = (
     "/catalog/service/orders?cached",
     "/catalog/services?cached",
 )
-# Tolerated error of durations in metrics, and the time for an update of them. While servers are reachable, agents store the
-# time of the last contact once a minute.
+# Tolerance for durations in metrics, and the maximum time to wait for a metric to update. The tolerance exceeds
+# one minute because agents persist the time of their last server contact only once a minute.
 TOLERANCE_SECONDS, UPDATE_SECONDS_MAX = 90, 10
 CALL_PAUSE_SECONDS, READ_PAUSE_SECONDS = 0.02, 0.3
 FAILURES_SHOWN, FAILURE_LENGTH_MAX = 20, 500
-# The sockets of a machine get consecutive numbers from a multiple of this on, which are otherwise unused here.
+# Each machine's sockets get consecutive file descriptors, starting at a multiple of this otherwise unused number.
 DESCRIPTORS_FROM = 200
 
 
 @dataclasses.dataclass(frozen=True)
 class Restart:
-    """What ends on a machine, and starts again."""
+    """A kind of restart: which processes of a machine are restarted, and whether they are killed."""
 
     name: str
     has_agent: bool = False
@@ -74,7 +75,7 @@ RESTARTS = (
 
 
 class SimulatedClock:
-    """The wall clock of all processes that run in its environment."""
+    """A simulated wall clock for all processes that are started with its `environment`."""
 
     def __init__(self, folder: pathlib.Path) -> None:
         library = next(pathlib.Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"), None)
@@ -91,7 +92,7 @@ class SimulatedClock:
         }
 
     def set(self, hours: int) -> None:
-        """Sets the clocks to this many hours after the real time."""
+        """Sets the clock to `hours` ahead of the real time."""
         new = self.file.with_suffix(".new")
         new.write_text(f"+{hours * HOUR}\n")
         new.replace(self.file)
@@ -102,18 +103,20 @@ class SimulatedClock:
 
     @contextlib.contextmanager
     def running(self) -> Iterator[None]:
-        """Keeps libfaketime's shared memory in a process that ends normally. Killed processes would not remove theirs."""
+        """Runs a process that owns libfaketime's shared memory and exits normally, because killed processes leak
+        it.
+        """
         with subprocess.Popen(["cat"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=self.environment) as owner:
             owner.stdin.write(b"\n")
             owner.stdin.flush()
-            # It has started, and so has the library.
+            # The echoed line shows that `cat` has started and that libfaketime is initialized.
             owner.stdout.readline()
             self.environment["FAKETIME_SHARED"] = f"/faketime_sem_{owner.pid} /faketime_shm_{owner.pid}"
             yield
 
 
 class Machine:
-    """An agent and the process of its proxies, which this test runs as systemd does."""
+    """An agent and its proxy process, started with socket activation as systemd would start them."""
 
     def __init__(self, cluster: Cluster, node: str, clock: SimulatedClock, number: int) -> None:
         self.cluster, self.clock = cluster, clock
@@ -162,7 +165,7 @@ class Machine:
             self.start_proxies()
 
     async def is_ready(self) -> bool:
-        """The agent knows its proxies and their certificates again."""
+        """Returns whether the agent lists its proxies, each with a certificate."""
         rows = await self.proxy_rows()
         return bool(rows) and all(row["LeafExpires"] for row in rows)
 
@@ -184,16 +187,16 @@ def listen(family: int, address: str | tuple[str, int], kind: int = socket.SOCK_
 
 
 def pass_sockets(descriptors: list[int], names: str) -> dict[str, str]:
-    """Variables by which a process finds the sockets that were opened for it."""
+    """Returns the socket activation variables through which a process finds its inherited sockets."""
     return {"LISTEN_FDS": str(len(descriptors)), "LISTEN_FDS_FIRST_FD": str(descriptors[0]), "LISTEN_FDNAMES": names}
 
 
 class Mesh:
-    """A server, a machine whose service `shop` calls others, and two machines that each have all the called ones."""
+    """A server, a machine with the calling service `shop`, and two machines that each run all called services."""
 
     def __init__(self, folder: pathlib.Path, number: int, clock: SimulatedClock) -> None:
         self.clock = clock
-        # A restart is not a departure.
+        # Agents must not leave the cluster when they are restarted.
         settings = {"proxy": {"in_process": False}, "leave_on_terminate": False}
         self.cluster = new_cluster(folder, "away", number, ["s1", "web", "apps1", "apps2"], **settings)
         self.server: Agent = self.cluster.agents["s1"]
@@ -216,7 +219,7 @@ class Mesh:
     async def configure(self) -> None:
         denied = {"Kind": "service-intentions", "Name": "ledger", "Sources": [{"Name": "shop", "Action": "deny"}]}
         protocol = {"Kind": "service-defaults", "Name": "ledger", "Protocol": "http"}
-        # A proxy that is killed breaks its connections.
+        # Retries are needed because killing a proxy breaks its connections.
         retries = {"NumRetries": 3, "RetryOn": ["connect-failure", "reset"]}
         router = {"Kind": "service-router", "Name": "orders", "Routes": [{"Destination": retries}]}
         await write(self.server, *allow("shop", "orders"), router, protocol, denied)
@@ -229,7 +232,7 @@ class Mesh:
         return len(instances or []) == len(self.apps)
 
     async def serials(self) -> set[str]:
-        """Serial numbers of the certificates that the proxies use."""
+        """Returns the serial numbers of the certificates that the proxies use."""
         rows = await asyncio.gather(*[machine.proxy_rows() for machine in self.machines])
         return {row["LeafSerial"] for row in itertools.chain(*rows)}
 
@@ -254,18 +257,20 @@ def is_denied(status: int | str) -> bool:
 
 
 class Clients:
-    """They call, resolve and read all the time. Counts what they do, and notes failures with the simulated time."""
+    """Continuously makes calls, DNS queries and API reads. Counts them, and records failures with the simulated
+    time.
+    """
 
     def __init__(self, mesh: Mesh) -> None:
         self.mesh, self.clock = mesh, mesh.clock
         self.counts: collections.Counter[str] = collections.Counter()
         self.failures: list[str] = []
         self.last_restart, self.has_ended = "no restart", False
-        # Held while the proxies of the calling machine restart: its services cannot call then.
+        # Held while the proxies of the calling machine restart, because no call can succeed during that time.
         self.lock = asyncio.Lock()
-        # Longest time without calls, by restart.
+        # Longest interruption of calls, by kind of restart.
         self.outages: dict[str, float] = {}
-        # First answers, by node and question.
+        # The first response to each query, by node and query. Later responses are compared with it.
         self.known: dict[tuple[str, str], object] = {}
 
     def note(self, what: str, result: object, is_right: bool) -> None:
@@ -276,7 +281,7 @@ class Clients:
 
     @contextlib.asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
-        """They work as long as the block runs."""
+        """Runs the clients for the duration of the block."""
         work = [self.call(), *[self.read(machine) for machine in self.mesh.machines]]
         tasks = [asyncio.create_task(part) for part in work]
         try:
@@ -286,7 +291,7 @@ class Clients:
             await asyncio.gather(*tasks)
 
     async def call(self) -> None:
-        """Sends requests on a connection that stays and on new ones, and some that an intention denies."""
+        """Sends allowed and denied requests, alternating between a persistent connection and new connections."""
         for number in itertools.count():
             if self.has_ended:
                 break
@@ -310,22 +315,23 @@ class Clients:
             await asyncio.sleep(READ_PAUSE_SECONDS)
 
     async def compare_answers(self, machine: Machine) -> None:
-        """Compares what an agent answers from its views with the first answers."""
+        """Compares the agent's DNS and cached API responses with its first responses."""
         agent = machine.agent
         for kind in ("A", "SRV"):
             found = await resolve(agent.address, kind)
             self.note("DNS queries", found, bool(found) and found == self.known.setdefault((agent.node, kind), found))
         for path in READS:
-            # An agent that is killed breaks its connections.
+            # Retry once, because killing an agent breaks its connections.
             found = await agent.get(path) or await agent.get(path)
             changes = differences(self.known.setdefault((agent.node, path), found), found) if found else ["no answer"]
             if not self.mesh.server.has_ended():
-                # A leader that returns may write the health of a restarted node again, with the same content.
+                # A restarted leader may rewrite a restarted node's health with the same content, which changes
+                # the index.
                 changes = [change for change in changes if "/ModifyIndex was" not in change]
             self.note("cached reads", f"{path} at {agent.node}: {changes}", not changes)
 
     async def compare_lives(self) -> None:
-        """Compares the remaining lives of the certificates with what metrics, API and `weft check` report."""
+        """Compares the remaining lifetimes of the certificates with those in metrics, the API and `weft check`."""
         for machine in self.mesh.machines:
             rows = await machine.proxy_rows()
             ends = [await certificate_end(machine.agent, row["Service"]) for row in rows]
@@ -345,7 +351,7 @@ class Clients:
         self.note("durations in metrics", f"{name} is {value:.0f}, not {expected:.0f}", is_right(value))
 
     def figures(self) -> str:
-        """Describes what was done; an error if something has failed."""
+        """Returns a summary of the run. Raises if any operation failed."""
         counts = ", ".join(f"{count} {what}" for what, count in self.counts.items())
         outages = ", ".join(f"{name} {seconds:.2f} s" for name, seconds in self.outages.items())
         text = f"{counts}; {len(self.failures)} failed; longest pause of calls by restart of the caller's proxies: {outages}"
@@ -355,7 +361,7 @@ class Clients:
 
 
 def differences(before: object, now: object, place: str = "") -> list[str]:
-    """The places at which two JSON values differ, with both values."""
+    """Returns the paths at which two JSON values differ, with both values."""
     if isinstance(before, list) and isinstance(now, list):
         before, now = dict(enumerate(before)), dict(enumerate(now))
     if isinstance(before, dict) and isinstance(now, dict):
@@ -364,19 +370,19 @@ def differences(before: object, now: object, place: str = "") -> list[str]:
 
 
 async def resolve(address: str, kind: str) -> list[str]:
-    """The records of the called service, as dig prints them; empty after an error."""
+    """Returns the DNS records of `orders` as dig prints them, or an empty list on error."""
     options = ["+short", "+tries=3", "+time=10", "-p", "8600", f"@{address}"]
     process = await asyncio.create_subprocess_exec(
         "dig", *options, "orders.service.consul", kind, stdout=asyncio.subprocess.PIPE
     )
     output, _ = await process.communicate()
-    # Errors begin with a semicolon.
+    # dig prints errors on lines that begin with a semicolon.
     records = [line for line in output.decode().splitlines() if not line.startswith(";")]
     return [] if process.returncode else sorted(records)
 
 
 async def certificate_end(agent: Agent, service: str) -> int:
-    """When the certificate of a service expires, by its own content; 0: there is none."""
+    """Returns the expiry time in a service's certificate, or 0 if there is no certificate."""
     leaf = await agent.get(f"/agent/connect/ca/leaf/{service}")
     if leaf is None:
         return 0
@@ -392,7 +398,7 @@ def rfc3339(seconds: int) -> str:
 
 
 async def check_certificates(agent: Agent) -> dict[str, str]:
-    """What `weft check` finds about the certificates of an agent's services."""
+    """Returns the result of `weft check` for the certificates of an agent's services."""
     _, output = await agent.run("weft check -only=ca.leaves -o json 2>/dev/null")
     return next(row for row in json.loads(output)["Checks"] if row["ID"] == "ca.leaves")
 
@@ -403,12 +409,12 @@ async def checked_hours(agent: Agent) -> int | None:
 
 
 async def autonomy(folder: pathlib.Path, options: argparse.Namespace) -> str:
-    """The servers are away for many hours, in which agents and proxies are restarted and killed."""
+    """Keeps the server down for many simulated hours, while agents and proxies are restarted and killed."""
     async with running_mesh(folder, 11) as mesh:
         clock, server, clients = mesh.clock, mesh.server, Clients(mesh)
         services, serials = await server.get("/catalog/services"), await mesh.serials()
         async with clients.running():
-            # Agents have views of what was requested, and write them to disk within seconds.
+            # Give the agents time to write their views of the requested data to disk.
             await asyncio.sleep(5)
             server.kill()
             stopped_at = time.time()
@@ -419,7 +425,7 @@ async def autonomy(folder: pathlib.Path, options: argparse.Namespace) -> str:
                 await clients.compare_lives()
                 await asyncio.sleep(end - time.monotonic())
             clients.figures()
-            # By then, all certificates are due for renewal.
+            # Advance to a time at which all certificates are due for renewal.
             clock.set(max(options.hours, RENEWAL_HOURS + 1))
             for machine in mesh.machines:
                 await reach("warning", lambda agent=machine.agent: check_certificates(agent), is_warning)
@@ -438,7 +444,7 @@ def is_warning(found: dict[str, str]) -> bool:
 
 
 async def restart_next(clients: Clients, number: int, stopped_at: float) -> None:
-    """Each kind of restart, on one machine after the other."""
+    """Performs restart `number`, cycling through the machines and the kinds of restart."""
     machines = clients.mesh.machines
     machine, restart = machines[number % len(machines)], RESTARTS[number % len(RESTARTS)]
     clients.last_restart = f"{restart.name} on {machine.agent.node}"
@@ -453,13 +459,13 @@ async def restart_next(clients: Clients, number: int, stopped_at: float) -> None
         await machine.restart(restart)
     await reach(f"proxies after {clients.last_restart}", machine.is_ready)
     if restart.has_agent:
-        # The time without servers counts on after a restart.
+        # The reported outage duration must not be reset by an agent restart.
         for name in ("weft_view_age_seconds", "weft_autonomy_seconds"):
             await clients.compare_gauge(machine, name, clients.clock.now() - stopped_at)
 
 
 async def expiry(folder: pathlib.Path, _options: argparse.Namespace) -> str:
-    """The servers are away for longer than the certificates are valid."""
+    """Keeps the server down for longer than the certificates are valid."""
     async with running_mesh(folder, 12) as mesh:
         mesh.server.kill()
         mesh.clock.set(LIFETIME_HOURS + 8)
@@ -469,7 +475,7 @@ async def expiry(folder: pathlib.Path, _options: argparse.Namespace) -> str:
                 "refusal", lambda: describe(mesh.orders), lambda text: reason in text and "expired" in text
             )
 
-        # The proxies are connected with each other already.
+        # The first refusal happens while the proxies still have open connections to each other.
         refusals = [await refusal("proxy.identity")]
         for restart in (RESTARTS[3], CRASH):
             for machine in mesh.machines:
@@ -490,7 +496,7 @@ def is_critical(found: dict[str, str]) -> bool:
 
 
 async def describe(client: WebClient) -> str:
-    """Status, reason and text of a response."""
+    """Makes a request, and returns its status, reason and body as one line."""
     try:
         status, fields, body = await client.get(is_new=True)
     except (OSError, EOFError, ValueError) as error:

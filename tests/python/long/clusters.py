@@ -2,10 +2,12 @@
 
     python3 -m tests.python.long.clusters WEFT [STEP...]   STEP: leaders, gateways, away, roots or primary; all by default
 
-Peers have the production profile; datacenters are plain, because `weft init` cannot give two of them one CA.
+Peered clusters use the production profile. Federated datacenters use the plain profile, because `weft init`
+cannot give two datacenters the same CA.
 
-The agents and applications use 127.0.93.0/24. Prints a line with the figures of each step. The exit code is 1 if one fails;
-the logs of its agents are kept then."""
+The agents and applications use 127.0.93.0/24. Prints one line of measurements per step. If a step fails, the
+logs of its agents are kept and the exit code is 1.
+"""
 
 import argparse
 import asyncio
@@ -29,11 +31,12 @@ from .steps import (
 )
 
 GATEWAY_PORT = 8443
-# Pause between two changes of what is exported.
+# Pause between two changes to the exported services.
 CHANGE_SECONDS = 0.1
-# Lives of a leaf certificate, each a minute, without the primary datacenter.
+# Duration of the primary datacenter's outage, in leaf certificate lifetimes of one minute each.
 LIVES = 3
-# Leaf certificates of a minute are renewed within seconds of a rotation; those of three days, within minutes.
+# One-minute leaf certificates are renewed within seconds of a root rotation. Three-day certificates would take
+# minutes.
 SHORT_LEAVES = {"ca_config": {"leaf_cert_ttl": "60s", "unsafe_short_ttl": True}}
 
 
@@ -43,7 +46,7 @@ def gateway(agent):
 
 
 def shop(agent, *places):
-    """A service that calls `orders` in other clusters, one after the other at the ports from `UPSTREAMS_FROM`."""
+    """Returns a service with one upstream to `orders` per remote cluster, on ports from `UPSTREAMS_FROM` up."""
     upstreams = [
         Service("orders", upstream=place).define_upstream(agent.address, port)
         for port, place in enumerate(places, UPSTREAMS_FROM)
@@ -53,7 +56,7 @@ def shop(agent, *places):
 
 
 class PeeredClusters:
-    """`west` calls the service `orders` of its peer `east`, through the two mesh gateways there."""
+    """Two peered clusters. `west` calls the service `orders` in `east` through the two mesh gateways of `east`."""
 
     def __init__(self, folder):
         self.east = new_cluster(folder, "east", 1, ["s1", "s2", "s3", "apps", "gate1", "gate2"])
@@ -93,7 +96,7 @@ class PeeredClusters:
         await reach("peering", lambda: self.shop.run(establish), succeeds)
 
     async def is_equal(self):
-        """Each cluster has imported what the other one exports to it."""
+        """Returns whether each cluster has imported exactly the services that the other exports to it."""
         for exporter, importer in ((self.east, self.west), (self.west, self.east)):
             exports = await shared(exporter, "/exported-services", "/catalog/services")
             imports = await shared(importer, "/imported-services", f"/catalog/services?peer={exporter.name}")
@@ -108,7 +111,7 @@ def exported(services, peer):
 
 
 async def shared(cluster, names, tags):
-    """Tags of the services that a cluster shares, by name; None: it cannot respond."""
+    """Returns the tags of a cluster's exported or imported services by name, or None if it cannot respond."""
     names, tags = [await cluster.agents["apps"].get(path) for path in (names, tags)]
     if names is None or tags is None:
         return None
@@ -116,7 +119,7 @@ async def shared(cluster, names, tags):
 
 
 class ExportChanges:
-    """Registers, removes and exports services of a cluster all the time, except while another task has the lock."""
+    """Continuously registers, deregisters and exports a cluster's services. Pauses while another task holds `lock`."""
 
     def __init__(self, cluster, peer):
         self.agent, self.peer = cluster.agents["apps"], peer
@@ -125,7 +128,7 @@ class ExportChanges:
     async def run(self):
         for number in itertools.count():
             async with self.lock:
-                # Without a leader, changes may be refused.
+                # Writes may fail while there is no leader.
                 with contextlib.suppress(RuntimeError):
                     await self.change(number)
                     self.count += 1
@@ -144,7 +147,7 @@ class ExportChanges:
 
 
 async def leaders(folder, options):
-    """Leaders of both clusters are killed while exported services change."""
+    """Kills the leaders of both clusters while the exported services change."""
     async with PeeredClusters(folder).running() as peers:
         changes = [ExportChanges(peers.east, peers.west), ExportChanges(peers.west, peers.east)]
         tasks = [asyncio.create_task(change.run()) for change in changes]
@@ -158,7 +161,7 @@ async def leaders(folder, options):
 
 
 async def replace_leader(peers, changes, number):
-    """Seconds from the end of a leader until the imports are equal again. The server returns afterwards."""
+    """Kills a leader and later restarts it. Returns the seconds from the kill until imports match exports."""
     cluster = (peers.east, peers.west)[number % 2]
     leader = await reach(f"leader of {cluster.name}", cluster.leader)
     leader.kill()
@@ -177,9 +180,9 @@ async def replace_leader(peers, changes, number):
 
 
 async def gateways(folder, options):
-    """One mesh gateway is killed and returns, then the other one."""
+    """Kills and restarts each of the two mesh gateways in turn, under load."""
     async with PeeredClusters(folder).running() as peers:
-        # Both must be in use before one is killed.
+        # Both gateways must be in use before one is killed.
         await has_gateways(peers, 2)
         async with Load([peers.target], options.rate) as load:
             for agent in peers.gateways:
@@ -199,7 +202,7 @@ async def has_gateways(peers, count):
 
 
 async def away(folder, options):
-    """The servers of the exporting cluster are away."""
+    """Checks that calls and reads of imported services work while the exporting cluster's servers are down."""
     async with PeeredClusters(folder).running() as peers:
         await reach("imports", peers.is_equal)
         async with Load([peers.target], options.rate) as load:
@@ -228,7 +231,7 @@ async def away(folder, options):
 
 
 async def read_import(agent, address):
-    """An error unless the agent knows the peer's service by API and DNS, and accepts a write."""
+    """Raises unless the agent accepts a write and returns the peer's service through the API and DNS."""
     await agent.put("/kv/still", "here")
     rows = await agent.get("/health/service/orders?peer=east")
     if [row["Service"]["Port"] for row in rows or []] != [ORDERS_PORT]:
@@ -239,7 +242,7 @@ async def read_import(agent, address):
 
 
 def resolve(agent, name):
-    """The address of a name that has one; else a description of the response."""
+    """Returns the address if `name` has exactly one A record, and a description of the response otherwise."""
     labels = b"".join(bytes([len(label)]) + label.encode() for label in name.split("."))
     query = struct.pack(">6H", 1, 0x0100, 1, 0, 0, 0) + labels + struct.pack(">B2H", 0, 1, 1)
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as client:
@@ -254,7 +257,7 @@ def resolve(agent, name):
 
 
 async def roots(folder, options):
-    """The root certificate is rotated in the primary one of three datacenters."""
+    """Rotates the root certificate in the primary of three datacenters, under load."""
     names = ["dc1", "dc2", "dc3"]
     settings = {"primary_datacenter": "dc1", "connect": SHORT_LEAVES}
     clusters = [
@@ -294,7 +297,7 @@ async def configure_primary(primary):
 
 
 async def rotate(primary, clusters):
-    """Returns once all services have certificates of the new root."""
+    """Rotates the root, and waits until all services have certificates from the new root."""
     root = (await primary.put("/operator/ca/rotate"))["ActiveRootID"]
 
     async def is_used():
@@ -306,7 +309,7 @@ async def rotate(primary, clusters):
 
 
 async def counted(clusters, name, source=None):
-    """Sum of a metric of all servers; `source`: only for this calling service."""
+    """Returns the sum of a counter over all servers, restricted to the calling service `source` if given."""
     total = 0
     for agent in [server for cluster in clusters for server in cluster.servers]:
         metrics = await reach(f"metrics of {agent.node}", lambda agent=agent: agent.get("/agent/metrics"))
@@ -316,7 +319,10 @@ async def counted(clusters, name, source=None):
 
 
 async def compare_reads(clusters, there):
-    """Number of reads in a datacenter that have the same result elsewhere with `dc`. Those of agents have no `dc`."""
+    """Checks that reads in the datacenter `there` give the same result from other datacenters with `dc`.
+
+    Returns the number of non-empty reads. Agent endpoints are skipped, because they do not support `dc`.
+    """
     agent = there.agents["s1"]
     await agent.put("/kv/orders", there.name)
     document = await reach("description of the API", lambda: agent.get("/openapi.json"))
@@ -324,7 +330,7 @@ async def compare_reads(clusters, there):
     count = 0
     for path, methods in document["paths"].items():
         parameters = {parameter["name"] for parameter in methods.get("get", {}).get("parameters", [])}
-        # These are the reads of the replicated state. What servers replicate to each other is not JSON.
+        # Only reads of replicated state accept `consistent`. The replication endpoints do not return JSON.
         if "consistent" not in parameters or path.startswith(("/v1/agent/", "/v1/internal/replication/")):
             continue
         family = path.removesuffix("/{name}").rsplit("/", 1)[-1]
@@ -336,7 +342,7 @@ async def compare_reads(clusters, there):
 
 
 async def is_same_read(there, here, path, remote_path):
-    """Whether there is something to read. An error if the results differ."""
+    """Waits until the local and the remote read are equal, or raises. Returns whether the result is non-empty."""
 
     async def read():
         return await asyncio.gather(there.get(path), here.get(remote_path))
@@ -346,7 +352,7 @@ async def is_same_read(there, here, path, remote_path):
 
 
 async def primary(folder, options):
-    """The primary datacenter is away for several lives of the leaf certificates in the others."""
+    """Keeps the primary datacenter down for several leaf certificate lifetimes of the secondary datacenters."""
     names = ["dc1", "dc2", "dc3"]
     settings = {"primary_datacenter": "dc1", "connect": SHORT_LEAVES}
     clusters = [
@@ -374,7 +380,7 @@ async def primary(folder, options):
 
 
 async def serials(agents):
-    """Serial numbers of the certificates in use."""
+    """Returns the serial numbers of the certificates in use."""
     lists = [await reach("certificates", lambda agent=agent: agent.get("/operator/ca/leaves")) for agent in agents]
     return {leaf["SerialNumber"] for found in lists for leaf in found["Leaves"]}
 

@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
-"""Disks that lose power, drop syncs or fill up: file systems on loop images, which only root may mount.
+"""Simulates disks that lose power, drop syncs or fill up, with file systems on loop images. Needs root.
 
-disk_faults.py append FILE COUNT              appends to FILE and syncs, again and again; COUNT has the number
-disk_faults.py without-syncs PROGRAM [ARG...] runs a program whose syncs succeed and do nothing"""
+disk_faults.py append FILE COUNT              appends to FILE and syncs in a loop; writes the count to the file COUNT
+disk_faults.py without-syncs PROGRAM [ARG...] runs a program whose syncs succeed but do nothing
+"""
 
 import asyncio
 import contextlib
@@ -20,20 +21,21 @@ import subprocess
 import sys
 from collections.abc import Awaitable
 
-# Commands and the Debian packages that have them.
+# Required commands, and the Debian packages that provide them.
 COMMANDS = {"mount": "mount", "mkfs.ext4": "e2fsprogs", "mkfs.xfs": "xfsprogs"}
 FORMAT = {"ext4": ["mkfs.ext4", "-q", "-F", "-m", "0", "-b", "4096"], "xfs": ["mkfs.xfs", "-q", "-f"]}
-# mkfs.xfs accepts no less than 300 MiB. The images are sparse.
+# mkfs.xfs requires at least 300 MiB. The images are sparse.
 IMAGE_BYTES, BLOCK_BYTES = 320 << 20, 4096
-# Root's commands are in sbin, which a user's PATH may lack.
+# The mkfs commands are in sbin, which may be missing from a user's PATH.
 PATH = f"{os.environ.get('PATH', '')}:/usr/sbin:/sbin"
 
-# FS_IOC_SHUTDOWN without a flush of the journal, as `xfs_io -x -c shutdown`, but without the time that a process needs.
+# The FS_IOC_SHUTDOWN ioctl without a journal flush. It equals `xfs_io -x -c shutdown`, without the delay of
+# starting a process.
 SHUTDOWN, WITHOUT_FLUSH = 0x8004587D, struct.pack("I", 2)
 
 NEW_MOUNT_NAMESPACE = 0x00020000
 
-# msync, fsync, fdatasync, sync, sync_file_range, syncfs
+# System call numbers of msync, fsync, fdatasync, sync, sync_file_range and syncfs.
 SYNC_CALLS = {"x86_64": (26, 74, 75, 162, 277, 306), "aarch64": (227, 82, 83, 81, 84, 267)}
 PR_SET_SECCOMP, PR_SET_NO_NEW_PRIVS, SECCOMP_MODE_FILTER = 22, 38, 2
 LOAD, JUMP_IF_EQUAL, RETURN = 0x20, 0x15, 0x06
@@ -46,7 +48,7 @@ def missing_packages(file_systems: list[str]) -> list[str]:
 
 
 async def run(*command: str | pathlib.Path) -> None:
-    """Runs a command to its end, even if the caller is cancelled: a mount must not appear after the clean-up."""
+    """Runs a command to completion even if the caller is cancelled, so that no mount appears after the cleanup."""
     process = await asyncio.create_subprocess_exec(
         *command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, env={"PATH": PATH}, start_new_session=True
     )
@@ -61,7 +63,7 @@ async def run(*command: str | pathlib.Path) -> None:
 
 
 async def kill_process(process: asyncio.subprocess.Process) -> None:
-    """Unlike `Process.kill`, leaves the exit code of a program that has just ended to asyncio."""
+    """Kills a process. Unlike `Process.kill`, does not reap a process that has just exited before asyncio does."""
     if process.returncode is None:
         with contextlib.suppress(ProcessLookupError):
             os.kill(process.pid, signal.SIGKILL)
@@ -69,15 +71,18 @@ async def kill_process(process: asyncio.subprocess.Process) -> None:
 
 
 async def together(*work: Awaitable[object]) -> None:
-    """Like `gather`, but waits for all of them before it raises an error."""
+    """Like `gather`, but waits for all awaitables before raising the first error."""
     for result in await asyncio.gather(*work, return_exceptions=True):
         if isinstance(result, BaseException):
             raise result
 
 
 def hide_mounts() -> None:
-    """Makes later mounts visible to this process and its children only. A process that is started elsewhere in a mount
-    namespace of its own would get a copy of them, and a disk without power would remain in use after it is unmounted."""
+    """Makes later mounts visible only to this process and its children.
+
+    Otherwise, an unrelated process that creates a mount namespace would get a copy of the mounts, and would keep
+    a disk in use after it is unmounted.
+    """
     libc = ctypes.CDLL(None, use_errno=True)
     if libc.unshare(NEW_MOUNT_NAMESPACE):
         raise OSError(ctypes.get_errno(), "cannot create a mount namespace")
@@ -85,7 +90,7 @@ def hide_mounts() -> None:
 
 
 class LoopDisk:
-    """A file system on an image."""
+    """A file system on a loop-mounted image file."""
 
     def __init__(self, folder: pathlib.Path, name: str, file_system: str) -> None:
         self.image, self.path, self.file_system = folder / f"{name}.image", folder / name, file_system
@@ -106,12 +111,12 @@ class LoopDisk:
             await run("umount", self.path)
 
     def is_mounted(self) -> bool:
-        """Unlike `Path.is_mount`, works after a power cut."""
+        """Returns whether the disk is mounted. Unlike `Path.is_mount`, this works after a power cut."""
         end = f"/{self.path.parent.name}/{self.path.name}"
         return any(line.split()[1].endswith(end) for line in pathlib.Path("/proc/self/mounts").read_text().splitlines())
 
     def cut_power(self) -> None:
-        """What is not synced is lost. Every later access fails until the disk is mounted again."""
+        """Simulates a power cut. Unsynced data is lost, and every access fails until the disk is mounted again."""
         folder = os.open(self.path, os.O_RDONLY)
         try:
             fcntl.ioctl(folder, SHUTDOWN, WITHOUT_FLUSH)
@@ -119,7 +124,7 @@ class LoopDisk:
             os.close(folder)
 
     def fill(self, left_percent: int) -> None:
-        """Leaves this share of the disk, or less if other programs write meanwhile."""
+        """Fills the disk until `left_percent` is free, or less if other programs write at the same time."""
         left = os.statvfs(self.path).f_blocks * left_percent // 100
         size = 0
         with open(self.ballast, "wb") as file:
@@ -137,7 +142,7 @@ class LoopDisk:
 
 
 class DiskIsFull(Exception):
-    """There is no room for more."""
+    """Raised when an allocation fails with ENOSPC."""
 
 
 def allocate(file: int, offset: int, length: int) -> None:
@@ -150,7 +155,10 @@ def allocate(file: int, offset: int, length: int) -> None:
 
 
 class ControlWriter:
-    """Appends to a file on a disk of its own, with a sync after each number. What it loses is the error of the test."""
+    """The experimental control: appends numbers to a file on a separate disk, and syncs after each one.
+
+    Any data that it loses is a measurement error of the test, not a bug in weft.
+    """
 
     def __init__(self, folder: pathlib.Path, file_system: str) -> None:
         self.disk = LoopDisk(folder, "control", file_system)
@@ -179,14 +187,14 @@ class ControlWriter:
         return int.from_bytes(self.count.read_bytes(), "little")
 
     def kept(self) -> int:
-        """Numbers in the file, up to the first one that is wrong."""
+        """Returns the count of consecutive correct numbers at the start of the file."""
         data = self.file.read_bytes() if self.file.exists() else b""
         numbers = (int.from_bytes(data[at : at + 8], "little") for at in range(0, len(data) - 7, 8))
         return sum(1 for _ in itertools.takewhile(lambda pair: pair[0] == pair[1], zip(numbers, itertools.count(1))))
 
 
 def append(file: str, count: str) -> None:
-    """Runs until it is killed, or its disk has no power."""
+    """Appends and syncs numbers until the process is killed or its disk loses power."""
     out = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_APPEND)
     os.fsync(os.open(os.path.dirname(file), os.O_RDONLY))
     counted = os.open(count, os.O_WRONLY)
@@ -215,8 +223,11 @@ class FilterProgram(ctypes.Structure):
 
 
 def ignore_syncs() -> None:
-    """Syncs of this process and its children return success and do nothing. A preloaded library (libeatmydata) would only
-    change those that go through libc; weft's log calls the kernel directly."""
+    """Installs a seccomp filter that turns syncs of this process and its children into successful no-ops.
+
+    A preloaded library such as libeatmydata would only affect calls through libc, and weft's Raft log makes
+    system calls directly.
+    """
     calls = SYNC_CALLS[platform.machine()]
     jumps = [(JUMP_IF_EQUAL, len(calls) - place, 0, call) for place, call in enumerate(calls)]
     lines = [(LOAD, 0, 0, 0), *jumps, (RETURN, 0, 0, ALLOW), (RETURN, 0, 0, SUCCEED)]

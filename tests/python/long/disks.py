@@ -1,12 +1,15 @@
 """Long tests of three servers whose disks lose power, drop syncs or fill up. Needs root.
 
-    python3 -m tests.python.long.disks WEFT                            1,000 power cuts, 1,000 kills, disks that lie, and 100 that fill up
-    python3 -m tests.python.long.disks WEFT --cuts 20 --fs xfs         only these faults, and only on xfs
+    python3 -m tests.python.long.disks WEFT                      1,000 cuts, 1,000 kills, lost syncs, 100 full disks
+    python3 -m tests.python.long.disks WEFT --cuts 20 --fs xfs   only these faults, and only on xfs
 
-Each server has its data on a small file system of its own, and clients write all the time. After each fault, every write
-that was acknowledged must be there. A program that appends to a file and syncs it shows the error of the test itself. The
-servers use 127.0.95.0/24, and those of a second run at the same time 127.0.96.0/24. The exit code is 1 if a test fails; its
-disk images and logs are kept then."""
+Each server stores its data on its own small file system, and clients write continuously. Every acknowledged
+write must survive each fault. A control process that appends to a file and syncs it measures the error of the
+test itself.
+
+The servers use 127.0.95.0/24, or 127.0.96.0/24 in a second concurrent run. If a test fails, its disk images and
+logs are kept and the exit code is 1.
+"""
 
 import argparse
 import asyncio
@@ -42,7 +45,7 @@ from .disk_faults import (
 
 SERVERS, CONNECTIONS = 3, 6
 NETWORKS = ("127.0.95", "127.0.96")
-# Small segments and frequent snapshots, so that every fault finds files that are being replaced.
+# Small segments and frequent snapshots make it likely that a fault hits while files are being replaced.
 SETTINGS = {
     "retry_interval": "1s",
     "raft_logstore": {"wal": {"segment_size_mb": 1}},
@@ -53,19 +56,19 @@ SETTINGS = {
     "proxy": {"in_process": True},
 }
 PREFIX = "disks/"
-# Long enough to be unique in a log file.
+# Values are long enough to be found unambiguously in a Raft log file.
 VALUE_BYTES = 64
-# Generous, so that only a fault lasts longer. An agent keeps a write for 7 s while there is no leader.
+# These timeouts are generous, so that only a bug exceeds them. An agent retries a write for 7 s without a leader.
 WAIT_SECONDS_MAX, WRITE_SECONDS_MAX = 60, 20
 PAUSE_SECONDS = 0.02
-# Writes must continue this soon after a full disk has room again.
+# Writes must resume within this time after space is freed on a full disk.
 ROOM_SECONDS_MAX = 5
 DROPPED_SYNC_FAULTS = 20
 # Maximum number of power cuts in one dropped-sync fault. Cuts are repeated until the control process also loses data,
 # because on a busy machine it may not have started writing yet.
 CUTS_PER_FAULT_MAX = 10
 PROGRESS_FAULTS = 100
-# What a server advises whose disk has lost data.
+# Matches the advice that a server logs when its disk has lost data.
 REMEDY = re.compile("rejoins? as a new|join again as a new")
 
 
@@ -79,13 +82,13 @@ class FaultFigures:
     acknowledged: int = 0
     lost: int = 0
     failed_starts: int = 0
-    # Servers that have refused their data, and have joined as new ones as their message advises.
+    # Number of servers that rejected their data directory and rejoined as new servers, as their log advises.
     replaced: int = 0
     seconds: list[float] = dataclasses.field(default_factory=list)
 
 
 class FailedStart(RuntimeError):
-    """A server does not respond after its start."""
+    """Raised when a server has exited or does not respond after its start."""
 
 
 class Connection:
@@ -104,7 +107,7 @@ class Connection:
             writer.close()
 
     async def send(self, method: str, path: str, body: bytes = b"") -> tuple[int, bytes]:
-        """Status and body of a response."""
+        """Sends a request, and returns the status and body of the response."""
         head = f"{method} /v1{path} HTTP/1.1\r\nHost: {self.address}\r\nContent-Length: {len(body)}\r\n\r\n"
         self.writer.write(head.encode() + body)
         head = (await self.reader.readuntil(b"\r\n\r\n")).decode().lower()
@@ -113,7 +116,7 @@ class Connection:
 
 
 class DiskServer:
-    """A server whose data directory is a disk of its own."""
+    """A server whose data directory is on its own disk."""
 
     def __init__(self, folder: pathlib.Path, number: int, options: argparse.Namespace, file_system: str) -> None:
         self.name, self.address = f"s{number}", f"{options.network}.{number}"
@@ -136,7 +139,7 @@ class DiskServer:
         return self.agent.has_ended()
 
     async def get(self, path: str) -> bytes:
-        """Waits for a response. Nothing is found before the first write."""
+        """Retries a GET until it succeeds. A 404, which is normal before the first write, returns an empty list."""
         end, problem = time.monotonic() + WAIT_SECONDS_MAX, "no connection"
         while time.monotonic() < end and not self.has_ended():
             with contextlib.suppress(OSError, EOFError):
@@ -155,7 +158,7 @@ class DiskServer:
         return any(name.startswith("tmp-") for name in os.listdir(self.raft / "snapshots"))
 
     def missing_in_log(self, values: list[int]) -> int:
-        """Number of values that the files of the Raft log do not contain."""
+        """Returns how many of `values` are missing from the Raft log files."""
         data = b"".join(file.read_bytes() for file in self.raft.glob("wal/*"))
         return sum(payload(value) not in data for value in values)
 
@@ -166,14 +169,14 @@ def payload(value: int) -> bytes:
 
 @dataclasses.dataclass
 class KeyWrites:
-    """The last value that was sent, and the last one that was acknowledged. Values only grow."""
+    """The last value sent for a key, and the last value acknowledged. Values only increase."""
 
     sent: int = 0
     acknowledged: int = 0
 
 
 class WriteLoad:
-    """Writes on several connections, each to keys of its own. No key is written twice between two checks."""
+    """Writes on several connections, each with its own keys. No key is written twice between two checks."""
 
     def __init__(self, servers: list[DiskServer]) -> None:
         self.servers = servers
@@ -201,14 +204,14 @@ class WriteLoad:
             await asyncio.sleep(PAUSE_SECONDS)
 
     async def write(self, number: int, server: DiskServer, connection: Connection) -> bool:
-        """Whether the write was acknowledged."""
+        """Writes the next key, and returns whether the write was acknowledged."""
         name = f"{PREFIX}{number}/{self.places[number]}"
         self.places[number] += 1
         key, value, began = self.keys[name], next(self.values), time.monotonic()
         key.sent = value
         async with asyncio.timeout(WRITE_SECONDS_MAX):
             status, body = await connection.send("PUT", f"/kv/{name}", payload(value))
-        # A machine without power would not have responded.
+        # Ignore a response after the power cut, because a real machine without power could not have sent it.
         if not server.has_power:
             return False
         if (status, body) != (200, b"true"):
@@ -223,7 +226,7 @@ class WriteLoad:
         return True
 
     def watch(self) -> None:
-        """Starts to measure the time until a write succeeds that begins from now on."""
+        """Starts measuring the time until the first successful write that begins after this call."""
         self.watched_from = time.monotonic()
         self.first_write.clear()
 
@@ -236,7 +239,7 @@ class WriteLoad:
         return self.seconds
 
     async def lost(self, server: DiskServer) -> list[str]:
-        """Keys without their acknowledged value at a server."""
+        """Returns the keys whose acknowledged value is missing on `server`."""
         expected = {name: key.acknowledged for name, key in self.keys.items()}
         rows = json.loads(await server.get(f"/kv/{PREFIX}?recurse"))
         found = {row["Key"]: int(base64.b64decode(row["Value"])) for row in rows}
@@ -245,7 +248,7 @@ class WriteLoad:
 
 
 class DiskCluster:
-    """Three servers, the clients that write to them, and the control."""
+    """Three servers, the clients that write to them, and the control process."""
 
     def __init__(self, folder: pathlib.Path, options: argparse.Namespace, file_system: str) -> None:
         self.file_system = file_system
@@ -276,7 +279,7 @@ class DiskCluster:
 
     @contextlib.asynccontextmanager
     async def counted(self, fault: str) -> AsyncIterator[FaultFigures]:
-        """Counts a fault, and checks all servers and writes after it."""
+        """Counts a fault. After the block, checks that all servers respond and that no acknowledged write is lost."""
         figures = self.figures_of(fault)
         figures.times += 1
         try:
@@ -292,14 +295,14 @@ class DiskCluster:
             self.load.acknowledged = 0
 
     async def check(self, figures: FaultFigures, server: DiskServer) -> None:
-        """An error if a server lacks acknowledged writes."""
+        """Raises if `server` has lost acknowledged writes."""
         lost = await self.load.lost(server)
         figures.lost += len(lost)
         if lost:
             raise RuntimeError(f"{server.name} has lost {len(lost)} acknowledged writes, such as {lost[0]}")
 
     def require_all(self) -> None:
-        """An error if a server has ended."""
+        """Raises if any server has exited."""
         for server in self.servers:
             if server.has_ended():
                 raise FailedStart(f"{server.name} has ended; its log ends with:\n{server.log.read_text()[-2000:]}")
@@ -309,8 +312,10 @@ class DiskCluster:
         return next((server for server in self.servers if address == f"{server.address}:8300"), self.servers[0])
 
     async def end(self, servers: list[DiskServer], is_power_cut: bool) -> int:
-        """Kills servers. With a power cut, their disks and the control's lose what is not synced. Returns how many numbers
-        the control has lost."""
+        """Kills `servers`, and returns how many numbers the control process has lost.
+
+        In a power cut, the disks of these servers and of the control process lose all unsynced data.
+        """
         appended = self.control.appended()
         if is_power_cut:
             for server in servers:
@@ -339,14 +344,17 @@ class DiskCluster:
         return all(server.has_syncs for server in self.servers)
 
     async def begin(self, servers: list[DiskServer]) -> None:
-        # The others continue without a single server, so then the time counts from its end.
+        # Starts `servers`. Recovery time counts from now if all were down, and otherwise from the kill.
         if servers == self.servers:
             self.load.watch()
         await together(*(server.start() for server in servers))
 
 
 async def cut_power(cluster: DiskCluster, number: int) -> None:
-    """All servers lose power; every tenth time only one, and every tenth time while one of them writes a snapshot."""
+    """Cuts the power of all servers.
+
+    One in ten cuts affects only one server, and another one in ten happens while a server writes a snapshot.
+    """
     fault = {3: "power cut of one server", 7: "power cut during a snapshot"}.get(
         number % 10, "power cut of all servers"
     )
@@ -381,8 +389,10 @@ async def kill(cluster: DiskCluster, number: int) -> None:
 
 
 async def drop_syncs(cluster: DiskCluster, number: int) -> None:
-    """The disk of one server reports syncs that it has not done, and loses power; every second time, all servers do.
-    Repeated until the control shows that the cut has lost data."""
+    """Cuts the power of a server whose disk drops syncs. Every second time, all servers lose power.
+
+    Repeats the cut until the control process confirms that data was lost.
+    """
     for _ in range(CUTS_PER_FAULT_MAX):
         if await cut_power_without_syncs(cluster, number):
             return
@@ -392,7 +402,7 @@ async def drop_syncs(cluster: DiskCluster, number: int) -> None:
 
 
 async def cut_power_without_syncs(cluster: DiskCluster, number: int) -> bool:
-    """Whether the control, which does not sync either, has lost numbers."""
+    """Performs one such power cut. Returns whether the control process, whose syncs are also dropped, lost data."""
     faulty = cluster.servers[number % len(cluster.servers)]
     await until_voters(cluster)
     await together(faulty.kill(), cluster.control.kill())
@@ -415,7 +425,7 @@ async def cut_power_without_syncs(cluster: DiskCluster, number: int) -> bool:
         except FailedStart as error:
             if not REMEDY.search(str(error)):
                 raise
-            # Follows the advice in the message.
+            # Follow the advice in the log: move the Raft data away and rejoin as a new server.
             figures.replaced += 1
             shutil.move(faulty.raft, faulty.raft.with_name(f"raft-{time.time_ns()}"))
             await faulty.start()
@@ -423,7 +433,7 @@ async def cut_power_without_syncs(cluster: DiskCluster, number: int) -> bool:
 
 
 async def until_voters(cluster: DiskCluster) -> None:
-    """Waits until every server has a vote, so that the cluster can go on without any one of them."""
+    """Waits until every server is a voter, so that the cluster tolerates the loss of any one server."""
     end = time.monotonic() + WAIT_SECONDS_MAX
     while time.monotonic() < end:
         servers = json.loads(await cluster.servers[0].get("/operator/raft/configuration"))["Servers"]
@@ -434,7 +444,7 @@ async def until_voters(cluster: DiskCluster) -> None:
 
 
 async def fill(cluster: DiskCluster, number: int) -> None:
-    """Another program fills the disks of all servers, every second time completely."""
+    """Fills the disks of all servers, alternating between completely full and 3% free."""
     load = cluster.load
     async with cluster.counted("full disk") as figures:
         load.refusal = ""
@@ -462,7 +472,7 @@ async def fill(cluster: DiskCluster, number: int) -> None:
 
 @dataclasses.dataclass
 class FaultStep:
-    """A kind of fault, and how often it occurs."""
+    """A kind of fault, and the number of times to inject it."""
 
     name: str
     cause: Callable[[DiskCluster, int], Awaitable[None]]
@@ -506,7 +516,7 @@ async def run_all(options: argparse.Namespace, figures: list[FaultFigures]) -> l
 
 
 def stop_on_signals() -> None:
-    """The first signal starts the clean-up, which further ones do not interrupt."""
+    """Cancels the run on the first signal, and ignores further signals so that the cleanup can finish."""
     loop, task = asyncio.get_running_loop(), asyncio.current_task()
     signals = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
@@ -530,7 +540,7 @@ def summarize(figures: FaultFigures) -> dict[str, object]:
 
 
 def print_table(rows: list[dict[str, object]]) -> None:
-    """The last two columns are the times until a write succeeds."""
+    """Prints the results. The last two columns are the median and maximum time until a write succeeds."""
     titles = [name.replace("_", " ") for name in rows[0]] if rows else []
     lines = [titles, *([str("" if value is None else value) for value in row.values()] for row in rows)]
     widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
@@ -566,7 +576,7 @@ def parse() -> argparse.Namespace:
 
 
 def claim_network() -> tuple[str, socket.socket]:
-    """The first network without another run, whose clients would write to the servers of this one."""
+    """Reserves a network that no other run uses, so that its clients cannot write to this run's servers."""
     for network in NETWORKS:
         claim = socket.socket()
         with contextlib.suppress(OSError):

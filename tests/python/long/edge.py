@@ -2,8 +2,9 @@
 
     python3 -m tests.python.long.edge WEFT [STEP...]   STEP: split, renewal, survival or egress; all by default
 
-Needs openssl and, for `renewal`, Debian's pebble.
-Prints a line with the figures of each step. The exit code is 1 if one fails; its logs are kept then."""
+Needs openssl and, for `renewal`, Debian's pebble. Prints one line of measurements per step. If a step fails, its
+logs are kept and the exit code is 1.
+"""
 
 import argparse
 import asyncio
@@ -32,31 +33,31 @@ from .steps import (
 )
 
 HOST, BANK_HOST = "api.shop.example", "api.bank.example"
-# The gateway's name in the DNS of its agent, where pebble finds it.
+# The gateway's name in its agent's DNS, which pebble uses to resolve it.
 DNS_HOST = "edge.service.consul"
 HTTP_PORT, HTTPS_PORT = 8080, 8443
-# Not a port of the gateway, which may run at the same address.
+# These differ from the gateway's ports, because the gateway may run on the same address.
 APPLICATION_PORT, NEXT_PORT = 9001, 9002
 PEBBLE_PORT, PEBBLE_ROOTS_PORT = 14000, 15000
-# The second version of `orders` has a status of its own, so that responses show who has sent them.
+# The second version of `orders` responds with a different status, which identifies the version that responded.
 NEXT_STATUS = 201
 CONNECTIONS = 16
-# Of the requests under load, every fourth opens a connection.
+# Under load, every fourth request opens a new connection.
 REQUESTS_PER_NEW_CONNECTION = 4
 
 
 class WebClient:
-    """A client outside the mesh, which keeps its connections to a gateway."""
+    """An HTTP client outside the mesh that reuses its connections to a gateway."""
 
     def __init__(self, address, port, host=HOST, **roots):
-        """`roots`: `cafile` or `cadata`, the certificates that it trusts. Without them, it does not use TLS."""
+        """`roots` is `cafile` or `cadata` with the trusted certificates. Without it, the client uses plain HTTP."""
         self.address, self.port, self.host = address, port, host
         self.tls = ssl.create_default_context(**roots) if roots else None
         self.idle = collections.deque()
         self.certificates = set()
 
     async def get(self, path="/", headers=None, is_new=False):
-        """Status, headers and body of a response. `is_new`: use a connection of its own."""
+        """Returns the status, headers and body of a response. `is_new` uses a new connection for this request."""
         reader, writer = await self.connect() if is_new else await self.take()
         is_kept = False
         try:
@@ -91,7 +92,7 @@ class WebClient:
         return reader, writer
 
     async def status(self, path="/", headers=None, is_new=False):
-        """Status of a response; a text if it is an error of the gateway or of the connection."""
+        """Returns the response status, or a description if the gateway or the connection reports an error."""
         try:
             async with asyncio.timeout(CALL_SECONDS_MAX):
                 status, fields, _ = await self.get(path, headers, is_new)
@@ -106,7 +107,7 @@ class WebClient:
 
 
 class WebLoad(Load):
-    """Requests of a web client. If the machine is too slow for the rate, there are fewer."""
+    """Sends requests through a `WebClient` at a fixed rate, or more slowly if the machine cannot keep up."""
 
     def __init__(self, client, rate):
         super().__init__([client], rate)
@@ -114,7 +115,7 @@ class WebLoad(Load):
         self.began, self.seconds = time.monotonic(), 0.0
 
     async def __aexit__(self, *details):
-        # Requests in progress count too.
+        # Wait for the requests in flight, so that they are counted too.
         self.has_ended = True
         await asyncio.gather(*self.requests)
         self.seconds = time.monotonic() - self.began
@@ -134,7 +135,7 @@ class WebLoad(Load):
             await self.measure(self.targets[0])
 
     async def pause(self, seconds, event):
-        """Waits after an event; an error that names it if a request has failed."""
+        """Waits after an event, then raises an error that names the event if any request has failed."""
         await asyncio.sleep(seconds)
         try:
             self.figures()
@@ -150,14 +151,14 @@ def define_gateway(agent, kind="api-gateway", name="edge"):
 
 
 def allow(source, *services):
-    """Entries by which one service may call others with HTTP."""
+    """Yields the config entries that allow `source` to call `services` over HTTP."""
     for name in services:
         yield {"Kind": "service-defaults", "Name": name, "Protocol": "http"}
         yield {"Kind": "service-intentions", "Name": name, "Sources": [{"Name": source, "Action": "allow"}]}
 
 
 def listeners(certificate):
-    """The entry of the gateway `edge`, with a port for HTTP, which redirects, and one for HTTPS."""
+    """Returns the config entry of the gateway `edge`, with an HTTPS port and an HTTP port that redirects to it."""
     tls = {"Certificates": [certificate]}
     ports = [
         {"Name": "web", "Port": HTTP_PORT, "Protocol": "http"},
@@ -167,7 +168,7 @@ def listeners(certificate):
 
 
 def route(host, services, **rule):
-    """The route of all requests to a host. `services`: weights by name."""
+    """Returns a route for all requests to `host`. `services` maps service names to weights."""
     rule["Services"] = [{"Name": name, "Weight": weight} for name, weight in services.items()]
     parents = [{"Name": "edge", "SectionName": "tls"}]
     return {"Kind": "http-route", "Name": "orders", "Hostnames": [host], "Parents": parents, "Rules": [rule]}
@@ -179,7 +180,7 @@ async def write(agent, *entries):
 
 
 async def make_certificate(agent, *options):
-    """The files of a certificate, its key and its CA."""
+    """Creates a CA and a certificate, and returns the paths of the certificate, its key and the CA."""
     create = " ".join(["weft tls cert create -server -domain=shop", *options])
     code, output = await agent.run(f"cd {agent.folder} && weft tls ca create -domain=shop && {create}")
     if code:
@@ -208,7 +209,7 @@ class TokenIssuer:
         return provider | {"JSONWebKeySet": {"Local": {"JWKS": keys}}}
 
     def authorize(self, role):
-        """The header with the token of a client that has this role."""
+        """Returns an Authorization header with a token for the given role."""
         claims = {"iss": self.NAME, "aud": "shop", "role": role, "exp": int(time.time()) + 3600}
         parts = [{"alg": "RS256", "typ": "JWT", "kid": "1"}, claims]
         signed = ".".join(encoded(json.dumps(part).encode()) for part in parts)
@@ -221,7 +222,7 @@ def encoded(data):
 
 
 async def split(folder, options):
-    """A gateway with TLS, redirect and tokens divides requests among two services."""
+    """Checks that a gateway with TLS, an HTTPS redirect and JWT validation splits requests between two services."""
     cluster = new_cluster(folder, "split", 7, ["s1"])
     agent = cluster.agents["s1"]
     ports = {"orders": APPLICATION_PORT, "orders-next": NEXT_PORT}
@@ -266,7 +267,7 @@ async def split(folder, options):
 
 
 async def send_requests(client, count, headers):
-    """Sends requests as fast as possible. Returns their number by status."""
+    """Sends requests as fast as possible, and returns the count of each status."""
     statuses, turns = collections.Counter(), iter(range(count))
 
     async def work():
@@ -278,7 +279,7 @@ async def send_requests(client, count, headers):
 
 
 async def renewal(folder, options):
-    """A certificate of pebble is issued, and renewed under load."""
+    """Obtains a certificate from pebble, and renews it under load."""
     cluster = new_cluster(folder, "renewal", 8, ["s1"])
     agent = cluster.agents["s1"]
     cluster.services[agent] = [Service("orders").define(agent.address, APPLICATION_PORT), define_gateway(agent)]
@@ -312,7 +313,7 @@ async def renewal(folder, options):
 
 
 async def renew(agent, client):
-    """Returns once the client has seen another certificate."""
+    """Renews the certificate, and waits until the client has received the new one."""
     known = len(client.certificates)
     code, output = await agent.run("weft acme renew shop")
     if code:
@@ -325,7 +326,7 @@ async def renew(agent, client):
 
 
 def pebble(agent, certificate, key):
-    """Let's Encrypt's test authority, at the address of an agent that answers its DNS queries."""
+    """Starts pebble, the test CA of Let's Encrypt, on the agent's address and with the agent as its DNS server."""
     settings = {
         "listenAddress": f"{agent.address}:{PEBBLE_PORT}",
         "managementListenAddress": f"{agent.address}:{PEBBLE_ROOTS_PORT}",
@@ -341,8 +342,8 @@ def pebble(agent, certificate, key):
 
 
 async def survival(folder, options):
-    """The gateway's agent, the leader and all servers are killed and return; then the program is upgraded."""
-    # A restart is not a departure.
+    """Kills and restarts the gateway's agent, the leader and all servers under load, then upgrades the binary."""
+    # Agents must not leave the cluster when they are restarted.
     settings = {"proxy": {"in_process": False}, "leave_on_terminate": False}
     cluster = new_cluster(folder, "survival", 9, ["s1", "s2", "s3", "apps", "edge"], **settings)
     apps, edge = cluster.agents["apps"], cluster.agents["edge"]
@@ -383,7 +384,7 @@ async def survival(folder, options):
 
 @contextlib.asynccontextmanager
 async def ending_proxies(cluster):
-    """Proxy processes outlive their agents, but not the data directories."""
+    """Stops the proxy processes after the block. They outlive their agents, but exit when their data is removed."""
     try:
         yield
     finally:
@@ -392,7 +393,7 @@ async def ending_proxies(cluster):
 
 
 async def proxy_process(agent):
-    """The id of the process that runs the proxies of an agent."""
+    """Returns the ID of the process that runs an agent's proxies."""
 
     async def find():
         proxies = await agent.get("/agent/connect/proxies")
@@ -402,14 +403,14 @@ async def proxy_process(agent):
 
 
 def replace_program(folder):
-    """Replaces the program by a copy, which counts as another build."""
+    """Replaces the binary with a copy, which weft treats as a different build."""
     program, copy = folder / "weft", folder / "weft-new"
     shutil.copy(program.resolve(), copy)
     copy.replace(program)
 
 
 async def upgrade(cluster, agent):
-    """Restarts an agent, and returns once a process of the new program runs its proxies."""
+    """Restarts an agent, and waits until a process of the new binary has taken over its proxies."""
     before = await proxy_process(agent)
     agent.process.terminate()
     await asyncio.to_thread(agent.process.wait)
@@ -418,7 +419,7 @@ async def upgrade(cluster, agent):
 
 
 async def egress(folder, _options):
-    """Two services call one outside the mesh, which uses TLS. An intention allows it to one of them."""
+    """Checks that an intention allows only one of two services to call an external TLS service."""
     cluster = new_cluster(folder, "egress", 10, ["s1", "apps"])
     server, apps = cluster.agents.values()
     cluster.services[server] = [define_gateway(server, "terminating-gateway", "out")]
@@ -442,7 +443,7 @@ async def egress(folder, _options):
             return await send(apps.address, ports[name], request("GET /", {}), CALL_SECONDS_MAX)
 
         await reach("allowed call", lambda: call("web"), lambda status: status == 200)
-        # Until its proxy knows the gateway, there is no response, or 503.
+        # Until the caller's proxy has discovered the gateway, calls get no response or status 503.
         denied = await reach("denied call", lambda: call("batch"), lambda status: status not in (0, 503))
         if denied != 403:
             raise RuntimeError(f"the denied call has status {denied}")

@@ -1,13 +1,15 @@
-"""Replaces a cluster of the last release by this version, one machine after the other, while all of it is used.
-All machines then go back to the release and forward again, before the upgrade is finalized.
+"""Upgrades a cluster from the last release to this version, one machine at a time and under load.
+
+All machines are then rolled back and upgraded again, before the upgrade is finalized.
 
     python3 -m tests.python.long.mixed_versions WEFT RELEASED WEFT-0.1
 
-The arguments are the programs of this version, of the last release, and of version 0.1, which has no namespaces and runs one
-client agent at the end.
+The arguments are the binaries of this version, of the last release, and of version 0.1. Version 0.1 does not
+support namespaces, and runs one client agent at the end of the test.
 
-Everything runs in a network namespace of its own, so that nothing can reach other machines. Prints a line per check. The
-exit code is 1 if one fails; the folder with the logs then stays."""
+The test runs in its own network namespace, so that it cannot reach other machines. Prints one line per check. If
+a check fails, the logs are kept and the exit code is 1.
+"""
 
 import asyncio
 import concurrent.futures
@@ -32,22 +34,22 @@ from .upgrade_namespaces import check_older_agent
 from .upgrade_users import Data, Use
 
 JOIN = [f"-retry-join={address}" for address in SERVERS.values()]
-# Blocking queries and calls wait in threads.
+# Each blocking query and each call occupies a thread while it waits.
 THREADS = 32
 CANARY = "weft canary start orders -to=v2 -steps=50,100 -every=1s -min-requests=20 -max-errors=20% -max-latency=30s"
 TOKEN_FOR_PEER = "weft peering generate-token -name=remote"
 READ_REMOTE = "weft kv get -datacenter=dc2 color"
-# What the last release lacks, each with a part of the reason for which it is refused: keys of `server_settings`, and
-# commands. Remove what a release has.
+# Keys of `server_settings` and commands that the last release does not support, each with a part of the expected
+# error message. Remove an entry once a release supports it.
 NEW_SETTINGS: dict[str, str] = {}
 FINALIZE = "weft operator upgrade finalize"
 NEW_COMMANDS = {"weft join-token create -node=c9 -read-namespace=shop": FINALIZE}
-# Checks that warn while versions differ.
+# IDs of the `weft check` checks that warn while agents run different versions.
 VERSION_CHECKS = ("agent.version", "gossip.versions", "mesh.replaced", "servers.version", "views.refused")
 
 
 class Upgrade:
-    """The cluster, the programs, and the checks."""
+    """The upgrade scenario, with its cluster, binaries and checks."""
 
     def __init__(self, folder, weft, released, without_namespaces):
         self.folder, self.weft, self.released, self.without_namespaces = folder, weft, released, without_namespaces
@@ -58,7 +60,7 @@ class Upgrade:
         self.remote = Machine(folder, "r1", "-server", "-bootstrap-expect=1", "-datacenter=dc2")
         self.client_settings = {"retry_join": [cloud_query(folder)]}
         self.server_settings = self.client_settings | {"performance": {"lease_reads": True}, "retry_join_wan": [REMOTE]}
-        # Only servers of this version get it, so the CA's record changes during the upgrade.
+        # Only servers of this version get the recovery key, so the CA record changes during the upgrade.
         key = folder / "recovery-key.pem"
         subprocess.run(
             ["openssl", "genpkey", "-algorithm=EC", "-pkeyopt=ec_paramgen_curve:P-256", f"-out={key}"], check=True
@@ -96,7 +98,7 @@ class Upgrade:
             listener.close()
 
     async def begin(self):
-        """A cluster of the release, which a client agent of this version joins, and a datacenter of this version."""
+        """Starts a cluster of the last release, then adds a client agent and a second datacenter of this version."""
         await asyncio.gather(*[server.install(self.released, {}) for server in self.servers])
         await self.use.begin(self.servers[0])
         await self.succeed(self.servers[0], "weft namespace create -name shop")
@@ -112,7 +114,10 @@ class Upgrade:
         await self.remote.put("/kv/color", "red")
 
     async def replace_servers(self):
-        """Followers first, the leader last. Before that, a new server leads old ones, and returns to the release."""
+        """Upgrades the followers, and then the leader.
+
+        Before that, one upgraded server leads the old servers and is rolled back to the release.
+        """
         leader = await self.servers[0].get("/status/leader")
         order = sorted(self.servers, key=lambda server: leader.startswith(f"{server.address}:"))
         await self.install(order[0], self.weft)
@@ -126,7 +131,7 @@ class Upgrade:
                 await self.refuse_new_features(server)
 
     async def go_back_and_forward(self):
-        """Every machine runs this version. The release reads all that it has written, a snapshot included."""
+        """Rolls all machines back and upgrades them again. The release must read all new data and snapshots."""
         await self.refuse_new_features(self.servers[0])
         await self.succeed(self.servers[0], f"weft snapshot save -verify {self.folder}/upgraded.snap")
         for machine in reversed(self.machines):
@@ -164,7 +169,7 @@ class Upgrade:
         return new_settings if program == self.weft else {}
 
     async def verify(self, step):
-        """All that users do works on all machines."""
+        """Checks that writes, reads, calls and `weft check` work on all machines after a step."""
         self.steps += 1
         print(f"== {self.steps}. {step}", flush=True)
         for machine in self.machines:
@@ -176,14 +181,14 @@ class Upgrade:
         await self.use.verify(step, self.machines)
 
     async def refuse_settings(self):
-        """The release does not ignore silently what it does not know."""
+        """Checks that the release rejects unknown settings instead of silently ignoring them."""
         for key, reason in NEW_SETTINGS.items():
             file = self.folder / f"{key}.json"
             file.write_text(json.dumps({key: self.server_settings[key]}))
             await self.refuse(self.servers[0], f"weft validate {file} 2>&1 | grep -v valid!; false", reason)
 
     async def refuse_new_features(self, server):
-        """Until the upgrade is finalized."""
+        """Checks that new commands are rejected, as they must be until the upgrade is finalized."""
         for command, reason in NEW_COMMANDS.items():
             await self.refuse(server, command, reason)
 
@@ -193,7 +198,7 @@ class Upgrade:
         self.report.check(f"{machine.node} refuses: {command[:60]}", "" if is_refused else output, "")
 
     async def use_new_features(self):
-        """All servers are new, and some client agents are not."""
+        """Uses several features while all servers are upgraded but some client agents are not."""
         await self.succeed(self.servers[0], CANARY)
         # The release must be able to read this revocation after the rollback.
         await self.servers[0].put("/catalog/register", {"Node": "lost", "Address": "127.0.97.99"})
@@ -217,13 +222,13 @@ class Upgrade:
         return any([await reads_by_lease(server) for server in self.servers])
 
     async def succeed(self, machine, command):
-        """Output of a command that succeeds soon."""
+        """Retries a command until it succeeds, and returns its output."""
         code, output = await until_async(lambda: machine.run(command), lambda result: result[0] == 0, SOON)
         self.report.check(f"{machine.node}: {command[:60]}", (code, output if code else ""), (0, ""))
         return output.strip()
 
     async def refuse_downgrade(self):
-        """The release does not misread a newer state, and this version continues with the same data."""
+        """Checks that the release refuses to start on newer state, and that this version can still use the data."""
         server, refusal = self.servers[0], ""
         try:
             await server.install(self.released, {})
@@ -235,7 +240,7 @@ class Upgrade:
 
 
 async def reads_by_lease(server):
-    """Whether this server has answered reads by its lease."""
+    """Returns whether this server has served any reads under its leader lease."""
     url = f"http://{server.address}:8500/v1/agent/metrics?format=prometheus&token={TOKEN}"
     metrics = await asyncio.to_thread(ask, url)
     return 'weft_server_lease_reads_total{outcome="answered"}' in (metrics or "")

@@ -1,9 +1,10 @@
-"""Upgrades the client agents of an earlier release while their server is down. They must serve as before.
+"""Upgrades client agents of an earlier release while their server is down. They must keep serving traffic.
 
-    python3 -m tests.python.long.offline_start WEFT EARLIER   the programs of this version and of that release
+    python3 -m tests.python.long.offline_start WEFT EARLIER   the binaries of this version and of that release
 
-Unlike tests/e2e/cluster/offline_upgrade.rs, this has valid certificates, so calls also cross machines. Everything runs in a
-network namespace of its own. The exit code is 1 if a check fails; the folder with the logs then stays."""
+Unlike tests/e2e/cluster/offline_upgrade.rs, this test has valid certificates, so it also covers calls between
+machines. It runs in its own network namespace. If a check fails, the logs are kept and the exit code is 1.
+"""
 
 import asyncio
 import pathlib
@@ -22,7 +23,7 @@ from .upgrade_machines import (
 )
 from .upgrade_users import call, resolves_all
 
-# The proxies end with the agent, as at a reboot, so only the data directory is left.
+# The proxies stop with the agent, as in a reboot, so that only the data directory survives.
 SETTINGS = WITHOUT_ACLS | {"proxy": {"in_process": True}}
 CALLS = 20
 
@@ -57,7 +58,7 @@ async def upgrade(folder, weft, earlier, check):
         await server.put("/config", entry)
     await verify(check, "before the upgrade", clients)
 
-    # The server first: the views must keep the instances of both machines.
+    # Stop the server first, so that the agents' views keep the instances of both machines.
     for machine in (server, *clients):
         await machine.stop()
     for client in clients:

@@ -1,10 +1,12 @@
-"""Upgrades machines of the oldest released version, commit 61eeadb, to this version in one step.
+"""Upgrades machines from the oldest released version, commit 61eeadb, to this version in one step.
 
-    python3 -m tests.python.long.oldest_version WEFT OLDEST   the programs of this version and of that commit
+    python3 -m tests.python.long.oldest_version WEFT OLDEST   the binaries of this version and of that commit
 
-Checks that data directories, a snapshot and running proxy processes are taken over. That version has no ACLs and few of the
-features that mixed_versions.py uses. Everything runs in a network namespace of its own. The exit code is 1 if a check
-fails; the folder with the logs then stays."""
+Checks that this version takes over the data directories, a snapshot and the running proxy processes. The oldest
+version has no ACLs and few of the features that mixed_versions.py uses.
+
+The test runs in its own network namespace. If a check fails, the logs are kept and the exit code is 1.
+"""
 
 import asyncio
 import pathlib
@@ -30,7 +32,7 @@ ENTRIES_WITHOUT_RETRIES = [entry for entry in ENTRIES if entry["Kind"] != "servi
 
 
 class Caller:
-    """Calls `orders` all the time: over a new connection each time, and over one that stays open."""
+    """Calls `orders` continuously, alternating between a new connection and a persistent connection."""
 
     def __init__(self, machine):
         self.machine, self.statuses = machine, []
@@ -43,7 +45,7 @@ class Caller:
             head = await read_head(reader)
             self.statuses.append(int(head.split(b" ")[1]) if head else 0)
             await reader.readexactly(len(b"yes"))
-            # A proxy that was replaced asks its clients to reconnect.
+            # A proxy that has been replaced sends `Connection: close`, so that its clients reconnect.
             if b"connection: close" in head.lower():
                 writer.close()
                 reader, writer = await asyncio.open_connection(self.machine.address, UPSTREAM_PORT)
@@ -54,7 +56,7 @@ class Caller:
 
 
 async def proxy_pids(machine):
-    """Ids of the processes that run the proxies of this machine."""
+    """Returns the IDs of the processes that run this machine's proxies."""
     rows = await machine.get("/agent/connect/proxies") or []
     return {(row.get("Process") or {}).get("PID") for row in rows}
 

@@ -1,4 +1,4 @@
-"""What the long tests of clusters, gateways and the time without servers share: clusters, load, and running their steps."""
+"""Shared helpers of the long tests: cluster setup, load generation and the step runner."""
 
 import asyncio
 import collections
@@ -18,14 +18,14 @@ ORDERS_PORT, UPSTREAMS_FROM = 8080, 5000
 
 
 def new_cluster(folder, name, number, nodes, **settings):
-    """A cluster whose services need intentions. Its number selects addresses in 127.0.93.0/24."""
+    """Returns a cluster whose intentions deny by default. `number` selects its addresses in 127.0.93.0/24."""
     addresses = {node: f"127.0.93.{number * 20 + host}" for host, node in enumerate(nodes, 1)}
     return Cluster(folder, name, addresses, default_intention_policy="deny", **settings)
 
 
 @contextlib.asynccontextmanager
 async def running(*clusters):
-    """The clusters run as long as the block."""
+    """Runs the clusters for the duration of the block."""
     with contextlib.ExitStack() as stack:
         for cluster in clusters:
             stack.enter_context(cluster)
@@ -34,7 +34,7 @@ async def running(*clusters):
 
 
 class Load:
-    """Requests at a steady rate, to each of the addresses in turn, as long as the block runs."""
+    """Sends requests at a steady rate, to each target in turn, for the duration of the block."""
 
     def __init__(self, targets, rate):
         self.targets, self.rate = targets, rate
@@ -70,7 +70,7 @@ class Load:
         self.longest = max(self.longest, time.monotonic() - began)
 
     def figures(self):
-        """Describes the requests; an error if one has failed."""
+        """Returns a summary of the requests. Raises if any request failed."""
         failed = {status: count for status, count in self.statuses.items() if status != 200}
         text = f"{self.statuses.total()} requests, {sum(failed.values())} failed, longest response {self.longest:.3f} s"
         if failed:
@@ -79,7 +79,7 @@ class Load:
 
 
 def run(steps, options):
-    """Runs the chosen steps, prints their results, and ends the program."""
+    """Runs the selected steps, prints their results, and exits."""
     in_own_network()
     failed = 0
     for name in options.steps or steps:

@@ -1,4 +1,4 @@
-"""Machines on loopback whose program is replaced."""
+"""Simulated machines on loopback addresses, whose weft binary can be replaced."""
 
 import asyncio
 import json
@@ -9,15 +9,16 @@ from ..harness.applications import answers, read_head, start
 
 SERVERS = {"s1": "127.0.97.1", "s2": "127.0.97.2", "s3": "127.0.97.3"}
 CLIENTS = {"c1": "127.0.97.11", "c2": "127.0.97.12", "c3": "127.0.97.13", "c4": "127.0.97.14"}
-# The server of another datacenter, which is a peer too.
+# The server of a second datacenter, which is also a peer.
 REMOTE = "127.0.97.21"
 ADDRESSES = SERVERS | CLIENTS | {"r1": REMOTE}
-# Serves the list of machines of a cloud.
+# Address of a mock cloud API that lists the servers.
 CLOUD = "127.0.97.31"
 ORDERS_PORT, UPSTREAM_PORT, DENIED_PORT, CLOUD_PORT = 9000, 5000, 5001, 8080
 TOKEN = "5f0c1d52-93c1-4d0e-8c6c-2a4e7a1b9f10"
-# As the guide advises for machines with mesh services: they stay in the catalog, and the proxies run, while the agent
-# restarts. On a busy machine a restart takes longer than gossip usually waits.
+# The settings that the guide recommends for machines with mesh services. The services stay in the catalog and the
+# proxies keep running while the agent restarts. `suspicion_mult` is raised because a restart on a busy machine
+# takes longer than the default gossip timeout.
 SETTINGS = {
     "leave_on_terminate": False,
     "proxy": {"in_process": False},
@@ -31,7 +32,7 @@ SETTINGS = {
 
 
 class Machine(Agent):
-    """A machine with one of the programs, its agent and, on client agents, its services."""
+    """A machine that runs an agent from one of the binaries. Machines with client agents also have services."""
 
     def __init__(self, folder, node, *options):
         (folder / node).mkdir()
@@ -39,11 +40,11 @@ class Machine(Agent):
         self.options = options
         self.services = services(self.address, "v1" if node == "c1" else "v2") if node in CLIENTS else []
         self.program = None
-        # Its program is being replaced, so that its users have to retry.
+        # True while the binary is being replaced. Requests to the agent may fail during that time.
         self.is_away = False
 
     async def install(self, program, settings):
-        """Replaces the program, and restarts the agent with its data. Error: it does not start; the text ends its log."""
+        """Replaces the binary and restarts the agent. Raises with the end of the log if it does not start."""
         self.is_away = True
         await self.stop()
         self.launch(program, settings)
@@ -63,14 +64,14 @@ class Machine(Agent):
         )
 
     async def stop(self):
-        """As `systemctl stop` does."""
+        """Stops the agent with SIGTERM, as `systemctl stop` does."""
         if self.process:
             self.process.send_signal(signal.SIGTERM)
             await asyncio.to_thread(self.process.wait, SOON)
             self.log.rename(self.log.with_suffix(".earlier.log"))
 
     async def problems(self, *warnings):
-        """What `weft check` finds: failures, and the warnings with these ids."""
+        """Returns the critical findings of `weft check`, and its warnings whose IDs are in `warnings`."""
         _, output = await self.run(f"weft check -wait={SOON}s -o json")
         try:
             checks = json.loads(output)["Checks"]
@@ -82,7 +83,7 @@ class Machine(Agent):
 
 
 def services(address, version):
-    """Definitions of `orders`, `shop`, which calls it, and `vault`, which nobody may call."""
+    """Returns the definitions of `orders`, its caller `shop`, and `vault`, which no service may call."""
     upstreams = [
         {"destination_name": name, "local_bind_address": address, "local_bind_port": port}
         for name, port in (("orders", UPSTREAM_PORT), ("vault", DENIED_PORT))
@@ -101,13 +102,13 @@ def services(address, version):
 
 
 async def start_applications():
-    """The application of each client agent's machine, and the cloud. They end when the results are closed."""
+    """Starts the application of each client machine and the mock cloud API. Returns the servers to close."""
     listeners = [await start(answers(), address, ORDERS_PORT) for address in CLIENTS.values()]
     return [*listeners, await start(list_servers, CLOUD, CLOUD_PORT)]
 
 
 async def list_servers(reader, writer):
-    """Answers as the API of Kubernetes does, which is the one cloud whose address has no default."""
+    """Mocks the Kubernetes pod list. Kubernetes is the only auto-join provider without a default API address."""
     pods = {"items": [{"status": {"phase": "Running", "podIP": address}} for address in SERVERS.values()]}
     body = json.dumps(pods).encode()
     while await read_head(reader):
@@ -116,7 +117,7 @@ async def list_servers(reader, writer):
 
 
 def cloud_query(folder):
-    """A value of `retry_join` that finds the servers."""
+    """Returns a `retry_join` value that discovers the servers through the mock cloud API."""
     config = {
         "current-context": "test",
         "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],

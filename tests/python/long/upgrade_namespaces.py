@@ -1,4 +1,4 @@
-"""A client agent of version 0.1 in a cluster with namespaces: it must never take `staging/orders` for `orders`."""
+"""Checks that a version 0.1 agent in a cluster with namespaces never confuses `staging/orders` with `orders`."""
 
 from ..harness import SOON, last_result_async
 from .upgrade_machines import DENIED_PORT, ORDERS_PORT
@@ -9,7 +9,10 @@ CALLS = 30
 
 
 async def register_staging(machine):
-    """`orders` and `shop` once more. This `shop` also calls the `orders` in `default`, which allows only its own `shop`."""
+    """Registers `orders` and `shop` again, in the namespace `staging`.
+
+    This `shop` also has an upstream to `orders` in `default`, which allows only the `shop` of its own namespace.
+    """
     upstreams = [
         {
             "DestinationName": "orders",
@@ -30,7 +33,7 @@ async def register_staging(machine):
 
 
 async def check_older_agent(report, older, newer):
-    """`older` runs version 0.1, and `newer` this version."""
+    """Checks namespace isolation between `older`, which runs version 0.1, and `newer`, which runs this version."""
 
     async def soon(what, machine, port, status):
         report.check(
@@ -47,7 +50,7 @@ async def check_older_agent(report, older, newer):
         False,
     )
     report.check("the older agent has no view of it", await older.get("/health/service/staging/orders?cached"), [])
-    # An older proxy cannot read this source, and must still get the changes of the entry.
+    # An older proxy cannot parse this source, but must still receive changes to the rest of the entry.
     await newer.put("/connect/intentions/exact?source=staging/*&destination=vault", {"Action": "allow"})
     await newer.put("/connect/intentions/exact?source=shop&destination=vault", {"Action": "allow"})
 

@@ -1,4 +1,4 @@
-"""What users do while machines are upgraded: calls through the mesh, blocking queries, DNS, locks, and changes of all kinds."""
+"""Simulates users during an upgrade: mesh calls, blocking queries, DNS lookups, locks and writes of all kinds."""
 
 import asyncio
 import base64
@@ -14,7 +14,7 @@ from .upgrade_machines import CLIENTS, DENIED_PORT, UPSTREAM_PORT
 
 CALL_SECONDS_MAX = 10
 CALL_INTERVAL, WRITE_INTERVAL = 0.02, 0.1
-# Within the time that a request may take, also if it first waits for a leader.
+# Short enough to stay within the request timeout, even if the query first waits for a leader.
 BLOCKING_QUERY = "wait=1s"
 STEP_KEY, LOCK_KEY = "/kv/upgrade-step", "/kv/upgrade-lock"
 ENTRIES = (
@@ -29,28 +29,28 @@ ENTRIES = (
 
 
 class Use:
-    """Users of all machines, who never stop."""
+    """Background tasks that use all machines continuously throughout the test."""
 
     def __init__(self, report):
         self.report = report
         self.tasks, self.failures = {}, []
-        # Responses to calls, and the newest value that blocking queries have returned, by node.
+        # The number of calls made, and the latest value returned by blocking queries, by node.
         self.calls, self.values = {}, {}
         self.session = None
         self.acknowledged = set()
 
     async def begin(self, server):
-        """Writes the configuration of the mesh, and takes a lock."""
+        """Writes the mesh configuration and acquires a lock."""
         for entry in ENTRIES:
             await server.put("/config", entry)
         await server.put(STEP_KEY, "")
-        # Its TTL alone ends it, not the health of a machine.
+        # The session has no node checks, so only its TTL can invalidate it.
         session = await server.put("/session/create", {"TTL": "1h", "NodeChecks": []})
         self.session = session["ID"]
         self.report.check("a session gets a lock", await server.put(f"{LOCK_KEY}?acquire={self.session}"), True)
 
     async def follow(self, machine):
-        """Starts the users of a machine."""
+        """Starts the background tasks for a machine."""
         self.tasks[machine.node, "query"] = asyncio.create_task(self.query(machine))
         if machine.node in CLIENTS:
             await until_async(lambda: call(machine, UPSTREAM_PORT), lambda status: status == 200, SOON)
@@ -58,7 +58,11 @@ class Use:
             self.tasks[machine.node, "write"] = asyncio.create_task(self.write_all_the_time(machine))
 
     async def write_all_the_time(self, machine):
-        """A write may fail while its agent or a server of the release stops, but none that is acknowledged may be lost."""
+        """Writes keys continuously, and records those that were acknowledged.
+
+        A write may fail while its agent or a server of the last release stops, but an acknowledged write must
+        never be lost.
+        """
         for number in itertools.count():
             key = f"stream/{machine.node}-{number}"
             with contextlib.suppress(OSError, RuntimeError):
@@ -67,7 +71,7 @@ class Use:
             await asyncio.sleep(WRITE_INTERVAL)
 
     async def query(self, machine):
-        """Waits for each change of a key. An agent that is being replaced may end a query."""
+        """Watches a key with blocking queries. A query may fail only while its agent is being replaced."""
         index = 0
         while True:
             rows = await machine.get(f"{STEP_KEY}?index={index}&{BLOCKING_QUERY}")
@@ -82,7 +86,7 @@ class Use:
             self.values[machine.node] = json.loads(base64.b64decode(rows[0]["Value"]))
 
     async def call_all_the_time(self, machine):
-        """Calls through the mesh never fail, whatever is being replaced."""
+        """Calls through the mesh continuously. No call may fail, whichever machine is being replaced."""
         while True:
             status = await call(machine, UPSTREAM_PORT)
             self.calls[machine.node] = self.calls.get(machine.node, 0) + 1
@@ -91,7 +95,7 @@ class Use:
             await asyncio.sleep(CALL_INTERVAL)
 
     async def verify(self, step, machines):
-        """All users have noticed this step, and nothing has failed since the last one."""
+        """Checks that all background tasks have made progress, and that nothing has failed since the last step."""
         check = self.report.check
         calls = dict(self.calls)
         await machines[0].put(STEP_KEY, step)
@@ -123,17 +127,17 @@ class Use:
     async def end(self):
         for task in self.tasks.values():
             task.cancel()
-        # An error of this test is one of the upgrade, too.
+        # A task that ended with an exception also counts as a failure of the upgrade.
         results = await asyncio.gather(*self.tasks.values(), return_exceptions=True)
         errors = [repr(result) for result in results if not isinstance(result, asyncio.CancelledError)]
         self.report.check("all users went on to the end", errors, [])
 
 
 class Data:
-    """Records of each kind that every machine writes at each step, and that all have to read."""
+    """Records of each kind, which every machine writes at each step and all machines must be able to read."""
 
     def __init__(self):
-        # Names by the path and the member where they are read.
+        # The names of the written records, by the API path that lists them and the field that holds the name.
         self.written = {}
 
     async def write(self, machine, name):
@@ -155,7 +159,7 @@ class Data:
             self.written.setdefault(tuple(place), set()).add(name)
 
     async def missing(self, machine):
-        """What a machine does not read."""
+        """Returns the written records that `machine` cannot read."""
         missing = []
         for (path, member), names in self.written.items():
             rows = await machine.get(path) or []
@@ -165,18 +169,21 @@ class Data:
 
 
 async def call(machine, port):
-    """Status of the response to a request of `shop` on this machine; 0: there is none."""
+    """Calls an upstream of `shop` on this machine. Returns the status, or 0 if there is no response."""
     return await send(machine.address, port, request("GET /", {}), CALL_SECONDS_MAX)
 
 
 async def resolves_all(machine, addresses):
-    """Whether the agent's DNS has these instances of `orders`. A response contains some of them, in random order."""
+    """Returns whether the agent's DNS returns exactly these instances of `orders`.
+
+    Queries repeatedly, because each response contains only a random subset.
+    """
     responses = [await asyncio.to_thread(query_dns, machine.address, "orders.service.consul") for _ in range(20)]
     return set().union(*responses) == addresses
 
 
 def query_dns(server, name):
-    """IPv4 addresses of a name; none if there is no response."""
+    """Returns the IPv4 addresses of a name, or an empty set if there is no response."""
     labels = b"".join(bytes([len(label)]) + label.encode() for label in name.split("."))
     question = struct.pack(">HHHHHH", 1, 0x0100, 1, 0, 0, 0) + labels + struct.pack(">BHH", 0, 1, 1)
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:

@@ -1,9 +1,10 @@
-"""A cluster that was set up by the guide runs for twelve simulated years.
+"""Runs a cluster that is set up as in the guide for twelve simulated years.
 
     python3 -m tests.python.long.years WEFT [--years=N]
 
-Needs Debian's faketime. The wall clocks of all processes jump by 20 days at a time. The key of each CA is deleted at once,
-and the only commands are those that replace the CA when `weft check` asks for it."""
+Needs Debian's faketime. The wall clock of all processes jumps by 20 days at a time. The key of each CA is
+deleted immediately. The only operator action is to replace the CA when `weft check` recommends it.
+"""
 
 import argparse
 import itertools
@@ -18,14 +19,15 @@ from .edge import WebClient, allow, write
 from .steps import ORDERS_PORT, UPSTREAMS_FROM, new_cluster, run, running
 
 DAY = 24 * HOUR
-# More than half of the 30 days of an agent's certificate, so that each step needs a new one.
+# More than half of the 30-day lifetime of an agent's certificate, so that each step forces a renewal.
 STEP_DAYS = 20
-# Open connections outlive their certificates, and would hide an expired one.
+# Agents are restarted regularly, because open connections outlive their certificates and would hide an expired
+# one.
 STEPS_BETWEEN_RESTARTS = 5
 
 
 class AgingCluster:
-    """Three servers, and two machines with join tokens, on which `shop` calls `orders`."""
+    """Three servers and two client agents that join with tokens. `shop` on one client calls `orders` on the other."""
 
     def __init__(self, folder):
         self.folder, self.clock = folder, SimulatedClock(folder)
@@ -64,7 +66,7 @@ class AgingCluster:
         return f"{days[-1]} days, {restarts} crashes, new CA on days {replaced}, {len(mesh_roots)} mesh roots"
 
     async def verify(self, day):
-        """Each certificate outlasts the next step, and writes and calls work."""
+        """Checks that every certificate is valid beyond the next step, and that writes and calls work."""
         for agent in self.cluster.agents.values():
             await reach(f"certificate of {agent.node} on day {day}", lambda agent=agent: self.outlasts_step(agent))
         await self.web.put(f"/kv/day/{day}", day)

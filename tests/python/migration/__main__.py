@@ -1,4 +1,4 @@
-"""Moves a real Consul to weft by the guide, on machines that are network namespaces.
+"""Migrates a real Consul cluster to weft as the guide describes. Each machine is a network namespace.
 
 python3 -m tests.python.migration WEFT CONSUL WEFT-CHAOS [SCENARIO...]
 """

@@ -1,4 +1,4 @@
-"""Programs that use keys and locks through the agent of their host, and record what they see."""
+"""Clients that use keys and locks through their host's agent, and record the results."""
 
 import base64
 import collections
@@ -53,7 +53,7 @@ def wait_for_writes(*programs):
 
 
 class History:
-    """The operations of each key, in the form of `weft-chaos --check`."""
+    """The operations on each key, in the input format of `weft-chaos --check`."""
 
     def __init__(self):
         self.keys = {key: [] for key in REGISTERS + LOCKS}
@@ -78,7 +78,8 @@ class KeyClient(Repeating):
         self.number = int(machine.address.rsplit(".", 1)[1])
         self.random = random.Random(self.number)
         self.session = None
-        # A session may end only from this time on: the begin of the last switch of this host.
+        # Start time of this host's current switch between Consul and weft. A session may end only during a
+        # switch.
         self.switched = None
         self.modify_indexes, self.response_indexes = {}, {}
         self.falls, self.failures = [], []
@@ -139,7 +140,8 @@ class KeyClient(Repeating):
             self.session_has_ended(self.switched)
         elif response != NOT_SENT:
             self.history.add(key, self.number, start, operation, "Unknown")
-            # Each unknown result doubles the orders that the checker may have to try.
+            # Back off, because each unknown outcome doubles the number of orderings that the checker may have to
+            # try.
             time.sleep(1)
 
     def session_has_ended(self, since):
@@ -201,7 +203,7 @@ class VaultUser(Repeating):
             self.done += 1
 
     def lost_versions(self):
-        """Restarts Vault first, which would otherwise answer from its cache."""
+        """Returns the written versions that are missing. Restarts Vault first, so that it cannot use its cache."""
         self.stop()
         self.server.process.terminate()
         self.server.process.wait()

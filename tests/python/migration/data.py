@@ -1,4 +1,4 @@
-"""Clients on all hosts write, compare-and-set and compete for locks through a whole move, beside a real Vault."""
+"""Migrates a cluster while a real Vault and clients on all hosts write, compare-and-set and compete for locks."""
 
 import base64
 import json
@@ -66,7 +66,7 @@ def run(site):
 
 def move_hosts(site, bridge, machines, clients, vault):
     c1, w1, h1, h2 = machines
-    # An earlier release has no such flag, and this test must be able to show its faults.
+    # Earlier releases do not have this flag, and the test must still run against them to reproduce their bugs.
     consent = ["-release-locks"] if "-release-locks" in h1.migrate("host", "-h").stdout else []
 
     def switch(name, host, *flags):

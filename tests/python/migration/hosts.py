@@ -1,4 +1,4 @@
-"""A host with a past is as reachable after its move as before, and what is Consul's stays whole."""
+"""Checks that a host with existing state stays reachable after its migration, and that Consul's data stays intact."""
 
 from ..harness import Api, until
 from .clients import request
@@ -9,7 +9,7 @@ DATABASE = {"name": "db", "port": 5432, "tags": ["replica"], "enable_tag_overrid
 
 
 def run(site):
-    # Requests of weft's hosts must not get this default token.
+    # Consul's default token is the root token. Requests forwarded from weft hosts must not inherit it.
     [c1] = site.servers(site.consul, ["c1"], {"acl": {"tokens": {"default": ROOT}}})
     h1, h2 = site.host("h1", c1, {"service": DATABASE}), site.host("h2", c1)
     h1.api.put("/agent/service/register", {"Name": "api", "Port": 8080, "Connect": {"SidecarService": {}}})

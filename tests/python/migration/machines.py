@@ -1,4 +1,4 @@
-"""Machines with the settings of Consul's deployment guide: gossip key, TLS with auto_encrypt, ACLs that deny."""
+"""Machines configured as in Consul's deployment guide: gossip key, TLS with auto_encrypt, and default-deny ACLs."""
 
 import json
 import os
@@ -11,7 +11,7 @@ from ..harness.services import merged
 
 ROOT = "7d3b1c52-0a9e-4f61-8b27-5c6d4e3f2a10"
 ENVIRONMENT = {"PATH": os.environ["PATH"], "CONSUL_HTTP_TOKEN": ROOT}
-# The address of the test itself.
+# The address of the test process on the simulated LAN.
 GATEWAY = "10.77.0.1"
 
 
@@ -58,7 +58,7 @@ class Machine:
 
 
 class Site:
-    """All machines of a test, and its checks."""
+    """Creates the machines of a test, and reports its checks."""
 
     def __init__(self, folder, weft, consul, checker, report):
         self.folder, self.weft, self.consul, self.checker, self.check = folder, weft, consul, checker, report.check
@@ -87,7 +87,7 @@ class Site:
             "disable_update_check": True,
             "connect": {"enabled": True},
             "acl": {"enabled": True, "default_policy": "deny", "enable_token_persistence": True},
-            # Other tests run beside this one, and may delay a probe for seconds.
+            # Other tests run concurrently, and may delay a gossip probe by seconds.
             "gossip_lan": {"suspicion_mult": 30},
         }
         (machine.folder / "agent.json").write_text(json.dumps(merged(common, settings)))
@@ -114,7 +114,7 @@ class Site:
         return machines
 
     def host(self, name, server, settings=None):
-        """A client agent of Consul. Its `token` is the agent token."""
+        """Starts a machine with a Consul client agent. The machine's `token` attribute holds its agent token."""
         token = server.api.put("/acl/token", {"NodeIdentities": [{"NodeName": name, "Datacenter": "dc1"}]})
         role = {
             "retry_join": [server.address],
@@ -128,7 +128,7 @@ class Site:
         return machine
 
     def start_bridge(self, machine, consul, *flags):
-        """Returns once this bridge has announced itself."""
+        """Starts `weft migrate bridge`, and waits until it holds the bridge lock in Consul."""
 
         def session():
             return (consul.api.try_get("/kv/weft/migrate/bridge") or [{}])[0].get("Session")
@@ -139,7 +139,7 @@ class Site:
         return bridge
 
     def expect(self, name, result, code=0, pattern=""):
-        """Checks exit code and output of a command."""
+        """Checks the exit code and output of a command, and returns the output."""
         is_right = result.returncode == code and re.search(pattern, result.stdout)
         self.check(name, (code, pattern) if is_right else (result.returncode, result.stdout), (code, pattern))
         return result.stdout

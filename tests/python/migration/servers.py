@@ -1,4 +1,4 @@
-"""Consul's servers: several of them behind mutual TLS, their limit of connections, and their mounts in Vault."""
+"""Tests migration with several Consul servers behind mutual TLS, a connection limit, and a CA in Vault."""
 
 import time
 from concurrent.futures import ThreadPoolExecutor

@@ -1,4 +1,4 @@
-"""Command line of the compatibility check; the package's docstring has the usage."""
+"""Command line of the compatibility check. The usage is in the package's docstring."""
 
 import argparse
 import sys

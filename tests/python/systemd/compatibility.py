@@ -43,7 +43,7 @@ VALUES = {
     ),
 }
 UNIT_SPECIFIERS = "%nNpPiIjJfcrRtSCLETVUuhsmHbv"
-# By folder: the first field of a line, and the specifiers.
+# Patterns for the line type (the first field) and the supported specifiers, by folder.
 LINE_FORMATS = {
     "tmpfiles.d": ("[fFdDvqQpLcbCwetTaAhHxXrRzZm]!?|[pLcbaA][+]!?", "%mbHvUuhtSCLTV"),
     "sysusers.d": ("[ugmr]", "%mbHvTV"),
@@ -80,7 +80,8 @@ def unit_problems(text: str) -> Iterator[str]:
                     yield f"systemd 239 does not have the system call group {group}"
     if "Type=oneshot" in settings and any(setting.startswith("Restart=") for setting in settings - {"Restart=no"}):
         yield "systemd 239 refuses Restart= with Type=oneshot"
-    # The allow list is older than calls such as rseq and pidfd_open, whose callers fall back after an error.
+    # The allow list of systemd 239 predates calls such as rseq and pidfd_open. Their callers can fall back, but
+    # only if the call returns an error.
     if "SystemCallFilter=@system-service" in settings and not any(
         name == "SystemCallErrorNumber" for _, name, _ in directives(text)
     ):

@@ -5,7 +5,7 @@ from pathlib import Path
 from .compatibility import file_problems
 
 KERNEL_LOGS = "[Service]\nProtectKernelLogs=yes\nSystemCallFilter=@system-service\nSystemCallErrorNumber=EPERM\nPrivateDevices=yes\n"
-# The file's name, its content, and a part of the only expected message.
+# Each example has a file name, the file's content, and a part of the single expected message.
 EXAMPLES = [
     ("a.service", "[Service]\nPrivateIPC=yes", "ignores PrivateIPC="),
     ("a.timer", "[Timer]\nFixedRandomDelay=yes", "ignores FixedRandomDelay="),

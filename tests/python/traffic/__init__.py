@@ -1,1 +1,1 @@
-"""Settings on every path through the mesh, with real requests."""
+"""Tests settings on every path through the mesh, with real requests."""

@@ -1,9 +1,11 @@
-"""Filters of gateways, and settings on every kind of proxy and in every kind of cluster.
+"""Tests gateway filters, and settings on every kind of proxy and in every kind of cluster.
 
     python3 -m tests.python.traffic WEFT [PART...]
 
-Without parts, all run but `streams`, which takes two minutes. Envoy is taken from $PEERS (tools/setup-peers.sh mesh). Needs
-Chromium, oauth2-proxy, nft, curl and openssl. One line per check; exit 1 when any fails."""
+By default all parts run except `streams`, which takes two minutes. Envoy is taken from $PEERS
+(tools/setup-peers.sh mesh). Needs Chromium, oauth2-proxy, nft, curl and openssl. Prints one line per check, and
+exits with 1 if any check fails.
+"""
 
 import os
 import sys
@@ -47,7 +49,7 @@ LONG_PARTS = {"streams": streams.streams}
 
 def main():
     weft, *wanted = sys.argv[1:]
-    # The package cache cannot be reached from the test's own network.
+    # Install the libraries first, because no package index is reachable from the test's network namespace.
     authorization.libraries()
     observed.otlp_request()
     observed.rotel_program()

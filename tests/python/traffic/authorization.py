@@ -1,4 +1,4 @@
-"""External authorization at a gateway and at each kind of sidecar, with HTTP, gRPC and oauth2-proxy."""
+"""Tests external authorization at a gateway and at each kind of sidecar, with HTTP, gRPC and oauth2-proxy."""
 
 import base64
 import hashlib
@@ -14,7 +14,8 @@ from .filters import ADDRESS, PORT, apply, get, rule, start
 from .tools import HTTP, echo, own_process, problems, reason, refusal, seen, send, serve
 
 HTTP_PORT, GRPC_PORT = 9101, 9102
-# Headers for the response. The application sends the first two.
+# Response headers that the gRPC service sets, each with its append action. The application also sends the first
+# two.
 RESPONSE_ACTIONS = {
     "server": "OVERWRITE_IF_EXISTS_OR_ADD",
     "content-type": "ADD_IF_ABSENT",
@@ -25,7 +26,7 @@ RESPONSE_VALUES = ["new", "application/json", None, "new"]
 
 
 def libraries():
-    """gRPC, and the messages that its project generates from Envoy's definitions."""
+    """Returns the gRPC library and the messages that the gRPC project generates from Envoy's definitions."""
     grpc = library("grpc", "grpcio==1.80.0")
     library("envoy", "xds-protos==1.80.0")
     return grpc, importlib.import_module("envoy.service.auth.v3.external_auth_pb2")
@@ -44,7 +45,10 @@ def http_service(part, address):
 
 
 def grpc_service(part, address):
-    """Allows the user `ann`, and the connections of the service `caller`. Returns the questions."""
+    """Starts a gRPC authorization service that allows the user `ann` and TCP connections from the service `caller`.
+
+    Returns a list that collects the attributes of each check request.
+    """
     questions = []
     grpc, messages = libraries()
 
@@ -300,7 +304,7 @@ def at_sidecars(part, agent, kinds):
 
 
 def login(part):
-    """oauth2-proxy, set up as the guide says."""
+    """Tests a login through oauth2-proxy, set up as the guide describes."""
     agent = start(part)
     users = part.folder / "users"
     users.write_text("ann:{SHA}" + base64.b64encode(hashlib.sha1(b"secret").digest()).decode())

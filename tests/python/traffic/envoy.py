@@ -1,4 +1,4 @@
-"""Envoy as an ingress and terminating gateway, in transparent mode, and with the `envoy_*` keys; in a cluster with ACLs."""
+"""Tests Envoy as an ingress and terminating gateway, in transparent mode, and with the `envoy_*` keys, under ACLs."""
 
 import http.client
 import json
@@ -209,7 +209,7 @@ def transparent_with_metrics(part, agent):
     upstreams = agent.get("/agent/connect/proxies/config/web-proxy")["Config"]["Upstreams"]
     virtual = next(one["Listen"] for one in upstreams if one["Name"] == "app").partition(":")[0]
     trace = {"x_b3_traceid": "1" * 32, "x_b3_spanid": "2" * 16, "x_b3_sampled": "1"}
-    # The rule leaves out Envoy's own connections by their address.
+    # The nft rule redirects only this source address, so that Envoy's own connections are not redirected.
     application = http.client.HTTPConnection(virtual, 80, timeout=2, source_address=("127.0.91.50", 0))
     part.soon(
         "a transparent Envoy leads a virtual address to its service",

@@ -1,4 +1,4 @@
-"""The filters of an API gateway, in a cluster with ACLs and TLS."""
+"""Tests the filters of an API gateway, in a cluster with ACLs and TLS."""
 
 import base64
 import collections
@@ -32,7 +32,7 @@ APP = [{"Name": "app"}]
 
 
 def start(part, listeners=None):
-    """An agent with the gateway `edge` and the service `app`."""
+    """Starts and returns an agent with the gateway `edge` and the service `app`."""
     agent = part.agent(part.weft, ADDRESS)
     agent.put("/config", HTTP)
     echo(part, "app", ADDRESS, 9001)
@@ -58,7 +58,7 @@ def route(*rules, name="main"):
 
 
 def apply(part, agent, *rules):
-    """Replaces the rules, and waits until the gateway has them."""
+    """Replaces the route's rules, and waits until the gateway applies them."""
     mark = str(time.monotonic())
     agent.put("/config", route(*rules, rule("/mark", Headers=[{"Set": {"mark": mark}}])))
     part.soon("the gateway has the rules", lambda: seen(get("/mark"), "mark"), [mark])
@@ -157,7 +157,7 @@ def mirrors_and_attempts(part, agent):
 
 
 def token_issuer(part, agent):
-    """Writes the provider `corp`, and returns a function that makes a token for a subject."""
+    """Writes the JWT provider `corp`, and returns a function that signs a token for a subject."""
     key = part.folder / "issuer.key"
     subprocess.run(["openssl", "genrsa", "-out", key, "2048"], check=True, capture_output=True)
     modulus = subprocess.run(
@@ -214,7 +214,7 @@ def rate_limits(part, agent):
         rule("/user", JWT={"Providers": [{"Name": "corp"}]}, RateLimits=[two | {"ByClaim": ["sub"]}]),
         rule("/shared", RateLimits=[{"RequestsPerMinute": 1, "RequestsMaxBurst": 4, "Shared": True}]),
     ]
-    # A second instance of the gateway.
+    # Register a second instance of the gateway, for the shared limit.
     gateway(agent, "api", "edge", PORT, ID="edge-2", Address="127.0.91.3")
     apply(part, agent, *rules)
     check("a limit for all clients", [accepted("/all"), accepted("/all", "127.0.91.4")], [2, 0])
@@ -379,7 +379,7 @@ def client_networks(part, agent):
 
 
 def tls(part):
-    """One port ends TLS for one host and passes it on for another."""
+    """Checks that one port terminates TLS for one host and passes TLS through for another."""
     check, files = (
         part.report.check,
         {name: certificate(part, name) for name in ("shop.example", "bank.pass.example", "partner.example")},
@@ -508,7 +508,7 @@ Promise.all([attempt("/orders", put("%s")), attempt("/orders", put("Bearer wrong
 
 
 def browser(part):
-    """Chromium calls the gateway from pages of two other origins."""
+    """Tests CORS with Chromium, which calls the gateway from pages of two other origins."""
     agent = start(part)
     token = token_issuer(part, agent)
     cors = {

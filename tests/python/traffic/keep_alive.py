@@ -1,4 +1,4 @@
-"""gunicorn's idle timeout causes no 502, and an upload that an application reads slowly causes no 504."""
+"""Checks that gunicorn's idle timeout causes no 502, and that a slowly read upload causes no 504."""
 
 import http.client
 import http.server
@@ -13,7 +13,8 @@ from ..clients.mesh_xds import rejected, sidecar
 from .filters import ADDRESS
 from .tools import HTTP, gateway, own_process, reason, send, send_on
 
-# Around gunicorn's default timeout of 2 s. It looks for expired connections once a second, so it closes them after 2 to 3 s.
+# Pauses near gunicorn's default idle timeout of 2 s. gunicorn checks for expired connections once a second, so it
+# closes them after 2 to 3 s.
 PAUSES = [1.98, 2.0, 2.02, 3.0]
 APPLICATION = """
 import collections
@@ -53,7 +54,7 @@ def start_gunicorn(part, ports, *flags):
 
 
 def post_after(port, pause):
-    """The status of a POST after a pause, and how many requests the proxy's connection to gunicorn has carried."""
+    """Sends a POST after a pause. Returns its status, and the request count of the proxy's connection to gunicorn."""
     time.sleep(pause)
     answer = send(ADDRESS, port, "/", "POST", b"order")
     return answer.status, int(answer.headers.get("requests-on-connection", 0))
@@ -79,7 +80,7 @@ def keep_alive(part):
     patient = ports.pop("patient")
 
     def reuses_after_pause():
-        # Each thread of a proxy has its own pool, so both requests use one connection to the proxy.
+        # Both requests use one connection to the proxy, because each proxy thread has its own connection pool.
         connection = http.client.HTTPConnection(ADDRESS, patient, timeout=60)
         connection.request("POST", "/", b"order")
         first = connection.getresponse()
@@ -103,7 +104,7 @@ def keep_alive(part):
 
 
 class SlowReader(http.server.BaseHTTPRequestHandler):
-    """Pauses after each 16 KiB of a body. gunicorn is of no use here: it reads up to 1 MiB ahead of the application."""
+    """Pauses after each 16 KiB of a request body. gunicorn cannot be used, because it reads up to 1 MiB ahead."""
 
     def do_POST(self):
         for _ in range(int(self.headers["content-length"]) // 16384):
@@ -142,7 +143,7 @@ def uploads(part):
         )
 
     with futures.ThreadPoolExecutor(4) as pool:
-        # Each takes 10 s. The socket buffers have room for all of the last one.
+        # Each upload takes 10 s. The last one fits entirely into the socket buffers.
         slow = [pool.submit(upload, *call) for call in [(9300, 2048, 0.08), (9301, 2048, 0.08), (9301, 160, 1)]]
         stalled = pool.submit(upload, 9300, 64, 30)
         part.report.check(

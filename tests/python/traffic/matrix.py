@@ -1,7 +1,11 @@
-"""Every setting that takes effect, with every kind of proxy, for requests within a datacenter, to another, and to a peer.
+"""Checks that every setting takes effect in every kind of proxy, for local, cross-datacenter and peer requests.
 
-A cell is closed if changing the setting changes what that proxy is configured with, or if `matrix_limits` has a reason.
-`WEFT_WRITE_PAGE=1` updates the end of the page on settings; `WEFT_MATRIX=PATTERN` tries only matching settings."""
+A cell of the matrix is a pair of a proxy kind and a destination ("place"). A cell is closed once changing the
+setting changes that proxy's configuration, or if `matrix_limits` lists an exception for it.
+
+`WEFT_WRITE_PAGE=1` updates the last section of the settings reference. `WEFT_MATRIX=PATTERN` tests only the
+matching settings.
+"""
 
 import collections
 import datetime
@@ -24,7 +28,7 @@ CELLS = {(proxy, place) for proxy in PROXIES for place in PLACES}
 
 
 def settings_with_effect(page):
-    """`KIND PATH` of each setting that the table of effects calls effective."""
+    """Returns `KIND PATH` for each setting that the settings reference marks as "takes effect"."""
     kind, settings = None, []
     for line in page.splitlines():
         if line.startswith("## "):
@@ -37,7 +41,7 @@ def settings_with_effect(page):
 
 
 def original(value):
-    """A sample as it is written before any change."""
+    """Returns a sample value with every `Either` replaced by its initial value."""
     if isinstance(value, Either):
         return original(value.before)
     if isinstance(value, list):
@@ -52,7 +56,7 @@ def original(value):
 
 
 def another(value):
-    """Another value of the same kind."""
+    """Returns a different value of the same type."""
     match value:
         case Either():
             return value.after
@@ -68,7 +72,7 @@ def another(value):
 
 
 def changed(value, path):
-    """The sample with another value at `path`; None if it has no such setting."""
+    """Returns the sample with a different value at `path`, or None if the sample has no such setting."""
     if isinstance(value, list):
         results = [(at, result) for at, item in enumerate(value) if (result := changed(item, path)) is not None]
         results = dict(results if isinstance(value, Each) else results[:1])
@@ -110,9 +114,9 @@ def settled(look):
 
 
 def try_sample(world, sample, open_cells):
-    """Changes each setting of the sample that has open cells, and closes those in which it shows."""
+    """Changes each of the sample's settings that has open cells, and closes the cells whose configuration changes."""
     written = [*sample.needs, *sample.entries]
-    # An entry that is written twice is restored once, after those that were written in between.
+    # Deduplicate the entries. One that is written twice is restored once, after the entries written in between.
     entries = {
         (host, document["Kind"], document["Name"]): None
         for host, document in written
@@ -159,7 +163,7 @@ def try_sample(world, sample, open_cells):
 
 
 def complete(part, world):
-    """Adds Envoys as gateways, and an instance of `app` in another zone and with a warning."""
+    """Adds Envoy gateways, and service instances that are in another zone and have a warning status."""
     here = world.here
     for registration in gateways(here):
         here.put("/agent/service/register", registration)

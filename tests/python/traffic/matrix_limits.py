@@ -1,4 +1,7 @@
-"""The cells of the matrix in which a setting does not apply, each with its reason. They are the end of the page on settings."""
+"""Lists the matrix cells in which a setting does not apply, each with a reason.
+
+The last section of the settings reference is generated from this list.
+"""
 
 import collections
 import fnmatch
@@ -6,7 +9,7 @@ import fnmatch
 from .matrix_views import PROXIES
 from .paths import PLACES
 
-# `settings`: patterns by kind. `proxies`, `places`: None is all.
+# `settings` maps entry kinds to patterns of setting paths. None for `proxies` or `places` means all of them.
 Limit = collections.namedtuple("Limit", "settings proxies why places", defaults=[None])
 GATEWAYS = ["ingress", "API", "terminating"]
 SIDECARS = ["sidecar", "own process", "Envoy"]
@@ -22,7 +25,7 @@ FOR_CLIENTS = "trusted_proxies proxy_protocol"
 
 
 def config(keys):
-    """Keys of `Config`, in both places."""
+    """Returns patterns for the given `Config` keys, in both proxy-defaults and registrations."""
     return {
         "proxy-defaults": " ".join(f"Config.{key}" for key in keys.split()),
         "registration": " ".join(f"Proxy.Config.{key}" for key in keys.split()),
@@ -194,7 +197,7 @@ def matches(limit, setting):
 
 
 def excluded(setting):
-    """The cells of a setting that have a reason."""
+    """Returns the cells in which `setting` does not apply."""
     return {
         (proxy, place)
         for limit in LIMITS

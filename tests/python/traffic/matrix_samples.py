@@ -8,14 +8,18 @@ import ssl
 from .paths import ALIASES, API_PORT, INGRESS_PORT, SIDECARS, proxy_of
 from .tools import HTTP, certificate
 
-# `entries`: pairs of a host and what is written to it. `needs`: written before, and never changed.
-# `envoy`: the Envoy that stands for its column. `proxies`: the only columns that it is for.
+# `entries` holds pairs of a host and a document to write to it. `needs` holds such pairs that are written first
+# and never changed. `envoy` names the Envoy instance that is observed for the Envoy column. `proxies` restricts
+# the sample to these kinds of proxy.
 Sample = collections.namedtuple("Sample", "entries needs envoy proxies", defaults=[(), "three-proxy", None])
 ENVOY_INGRESS_PORT = 8083
 
 
 class Either:
-    """A value, and the one that it is changed to; None: absent. `siblings` are set together with the change."""
+    """A setting's initial value and its changed value. None means that the setting is absent.
+
+    `siblings` are other settings of the same object that are set together with the change.
+    """
 
     def __init__(self, before, after, **siblings):
         self.before, self.after, self.siblings = before, after, siblings
@@ -29,7 +33,7 @@ class Fixed(Either):
 
 
 class Each(list):
-    """A list in which all items are changed, and not only the first that has the setting."""
+    """A list in which every item with the setting is changed. In a plain list, only the first such item is."""
 
 
 def added(value, **siblings):
@@ -120,7 +124,7 @@ WHERE = {"local": {}, "datacenter": {"Datacenter": "dc2"}, "peer": {"Peer": "eas
 
 
 def own_ports(number):
-    """Settings with ports, which differ between the proxies of one machine."""
+    """Returns the settings that contain ports, which must differ between the proxies on one machine."""
     path = {
         "ListenerPort": 21500 + 10 * number,
         "Path": "/metrics",
@@ -135,7 +139,7 @@ def own_ports(number):
 
 
 def tcp_services(host):
-    """A TCP service `raw-PLACE` for each place."""
+    """Returns the entries that define a TCP service `raw-PLACE` for each place."""
     protocols = [
         (host, entry("service-defaults", name, Protocol="tcp"))
         for name in ("raw", *(f"raw-{place}" for place in WHERE))
@@ -240,7 +244,8 @@ def chains(_, world):
         for host in (here, east)
         for name in ("other", "otherx")
     ]
-    # An ingress or API gateway reaches the other datacenter by a redirect; a peer applies its own entries.
+    # Ingress and API gateways reach the other datacenter through the redirect `app-dc`. A peer applies its own
+    # entries.
     owners = [(here, "app"), (here, "app-dc"), (east, "app")]
     queries = [
         {"Name": "a", "Exact": "a"},
@@ -301,7 +306,7 @@ def chains(_, world):
         [(host, entry("service-splitter", name, Splits=splits, HashPolicies=HASHES)) for host, name in owners], needs
     )
 
-    # A router makes the peer's mesh gateway compile the chain.
+    # With a router, the peer's mesh gateway compiles the discovery chain.
     routed = [*needs, (east, entry("service-router", "app", Routes=[routes[2]]))]
 
     def resolvers(**settings):
@@ -669,7 +674,7 @@ def registrations(part, world):
         [(here, row | {"Proxy": row["Proxy"] | {"Upstreams": Each(row["Proxy"]["Upstreams"])}}) for row in rows]
     )
 
-    # These come last, because they move all proxies away from their health checks.
+    # These samples come last, because they move all proxies to addresses that their health checks do not probe.
     yield Sample(
         [(here, HTTP | {"Config": {"protocol": Fixed("http")} | ADDRESS})],
         [(here, registration) for registration in gateways(here)],
@@ -680,7 +685,7 @@ def registrations(part, world):
 
 
 def gateways(host):
-    """The registrations of weft's gateways, with a further address."""
+    """Returns the registrations of weft's gateways, each with an additional tagged address."""
     return [
         {
             "Kind": f"{kind}-gateway",

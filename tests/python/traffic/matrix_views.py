@@ -1,4 +1,4 @@
-"""What each kind of proxy is configured with for requests to each place: a plan of weft, or the resources in an Envoy."""
+"""Extracts each proxy's configuration for requests to each place, from a weft plan or from Envoy's resources."""
 
 import json
 
@@ -8,14 +8,15 @@ from .tools import send
 IDS = {"sidecar": "one-proxy", "own process": "two-proxy", "ingress": "ingress", "API": "edge", "terminating": "out"}
 PROXIES = [*IDS, "Envoy"]
 ADMIN_PORTS = {"three-proxy": ENVOY_ADMIN, "ingress-envoy": 19002, "out-envoy": 19003, "mesh-envoy": 19004}
-# A transparent proxy has an upstream for every service. They are left out, because other settings change them too.
+# Prefix of virtual IPs. A transparent proxy has such an upstream for every service. These upstreams are ignored,
+# because unrelated settings change them too.
 VIRTUAL = "240."
-# These change without a change of a setting.
+# Fields that are ignored, because they change even if no setting changes.
 VOLATILE = {"IntentionsIndex", "LeafSerial", "version_info", "last_updated", "draining_state"}
 
 
 def views(world, envoy):
-    """The configuration as text, by proxy and place. That for a peer includes the peer's mesh gateway."""
+    """Returns the configuration as text, by proxy and place. The view for a peer includes the peer's mesh gateway."""
     documents = {proxy: (plan(world.here, name), plan_for) for proxy, name in IDS.items()} | {
         "Envoy": (resources(world.here, envoy), resources_for)
     }
@@ -57,7 +58,7 @@ def other_ports(place):
 
 
 def plan_for(whole, place):
-    """Without the upstreams and hosts of the other places."""
+    """Returns the plan without the upstreams and hosts of other places."""
     others = [other for other in PLACES if other != place]
     whole = json.loads(json.dumps(whole))
     unused = set()
@@ -75,7 +76,7 @@ def plan_for(whole, place):
 
 
 def resources(host, name):
-    """The listeners that an Envoy has accepted, and its other resources by name."""
+    """Returns the listeners that an Envoy has accepted, and its other resources by name."""
     # An ingress gateway gets a new certificate when its hosts change.
     volatile = VOLATILE | ({"tls_certificates"} if name == "ingress-envoy" else set())
     dump = parse(send(host.address, ADMIN_PORTS[name], "/config_dump?include_eds").body, volatile)
@@ -96,7 +97,7 @@ def resources(host, name):
 
 
 def resources_for(whole, place):
-    """The resources that can be reached from listeners and hosts that are not for other places."""
+    """Returns the listeners for `place`, and the resources that are reachable from them."""
     listeners, named = whole
     reached = {}
 
@@ -104,7 +105,7 @@ def resources_for(whole, place):
         if isinstance(value, list):
             return [visit(item, key) for item in value if not (isinstance(item, dict) and is_for_others(item))]
         if isinstance(value, dict):
-            # `clusters` lists those of a split by their names.
+            # In a weighted split, the `name` of each item in `clusters` refers to a cluster.
             return {
                 inner: visit(member, "cluster" if (key, inner) == ("clusters", "name") else inner)
                 for inner, member in value.items()

@@ -1,4 +1,4 @@
-"""What the proxies report: spans at collectors with TLS, at Zipkin and at Rotel, and the figures of the mesh dashboard."""
+"""Tests proxy telemetry: span export to TLS collectors, Zipkin and Rotel, and the metrics of the mesh dashboard."""
 
 import functools
 import gzip
@@ -22,19 +22,19 @@ from .tools import HTTP, certificate, echo, seen, send, serve
 @functools.cache
 def otlp_request():
     package = library("opentelemetry", "opentelemetry-proto==1.39.1")
-    # The library with Envoy's messages has an outdated copy of the package, which Python prefers.
+    # The library with Envoy's messages bundles an outdated copy of this package, which Python would import first.
     package.__path__ = [f"{sys.path[0]}/opentelemetry"]
     return importlib.import_module("opentelemetry.proto.collector.trace.v1.trace_service_pb2").ExportTraceServiceRequest
 
 
 @functools.cache
 def rotel_program():
-    """Rotel is an OpenTelemetry collector. Its Python package contains the program."""
+    """Returns the path of Rotel, an OpenTelemetry collector whose Python package contains the binary."""
     return pathlib.Path(library("rotel", "rotel==0.0.1a15").__file__).with_name("rotel-agent")
 
 
 def of_protobuf(body):
-    """The spans of an export, in the form of Zipkin."""
+    """Yields the spans of an OTLP export request, converted to Zipkin's format."""
     for group in otlp_request().FromString(body).resource_spans:
         for span in group.scope_spans[0].spans:
             tags = {
@@ -53,7 +53,7 @@ def of_protobuf(body):
 
 
 def grpc_failure(part, agent):
-    """The service `shop`, which answers every call with INTERNAL."""
+    """Starts the service `shop`, which responds to every call with the gRPC status INTERNAL."""
     serve(part, ADDRESS, 9002, lambda _: (200, {"content-type": "application/grpc", "grpc-status": "13"}, b""))
     agent.service("shop", 9002, 21002)
 
@@ -72,7 +72,10 @@ def metric_total(agent, name, *labels):
 
 
 def grpc_collector(part, port, certificate_files, export):
-    """A gRPC server with TLS. `export` gets the encoded request and the call's context, and returns the encoded response."""
+    """Starts an OTLP gRPC collector with TLS.
+
+    `export` receives the encoded request and the call's context, and returns the encoded response.
+    """
     grpc, _ = libraries()
     chain, key = (pathlib.Path(file).read_bytes() for file in certificate_files)
     methods = {"Export": grpc.unary_unary_rpc_method_handler(export)}
@@ -86,7 +89,7 @@ def grpc_collector(part, port, certificate_files, export):
 
 
 def grpc_responses(part, agent, certificate_files, configure):
-    """A collector asks for a pause, and then rejects one span of the repeated request."""
+    """Tests a collector that first responds with RetryInfo, and then rejects one span of the retried request."""
     grpc, _ = libraries()
     status = importlib.import_module("google.rpc.status_pb2").Status(code=8)
     status.details.add().Pack(
@@ -114,7 +117,7 @@ def grpc_responses(part, agent, certificate_files, configure):
 
 
 def start_rotel(part, name, port):
-    """Rotel, with gRPC at `port` and HTTP at the next port. It forwards the spans to port 4319, with `name` in a header."""
+    """Starts Rotel with gRPC on `port` and HTTP on the next port. It forwards to port 4319 with `name` in a header."""
     part.run(
         f"rotel-{port}",
         [

@@ -1,4 +1,4 @@
-"""Real requests on each path: from each kind of proxy to each kind of cluster, and through a peer's routes."""
+"""Sends real requests from each kind of proxy to each kind of cluster, and through a peer's routes."""
 
 import types
 
@@ -19,7 +19,7 @@ from .tools import (
 from .windows_logins import PATH, REFUSED, WORKS, accounts, visit
 
 PLACES = {"local": {}, "datacenter": {"Datacenter": "dc2"}, "peer": {"DestinationPeer": "east"}}
-# The services whose proxies are of each kind.
+# Maps each kind of sidecar to the service that uses it.
 SIDECARS = {"sidecar": "one", "own process": "two", "Envoy": "three"}
 # Names under which gateways reach `app` in each place.
 ALIASES = {"local": "app", "datacenter": "app-dc", "peer": "app-peer"}
@@ -35,7 +35,10 @@ def upstream_port(service, place):
 
 
 def proxy_of(agent, service, **more):
-    """The registration of the proxy of one of `SIDECARS`, with an upstream to `app` in each place. `more` is for these."""
+    """Returns the proxy registration for a service in `SIDECARS`, with an upstream to `app` in each place.
+
+    `more` is merged into each upstream.
+    """
     number = list(SIDECARS.values()).index(service)
     upstreams = [
         {"DestinationName": "app", "LocalBindAddress": agent.address, "LocalBindPort": upstream_port(service, place)}
@@ -61,7 +64,7 @@ def proxy_of(agent, service, **more):
 
 
 def three_clusters(part):
-    """A datacenter with every kind of proxy, a second one, and a peer. Each has the services `app` and `other`."""
+    """Starts a datacenter with every kind of proxy, a second datacenter, and a peer. Each has `app` and `other`."""
     hosts, pages = {}, {PATH: accounts(part)}
     for number, name in enumerate(["dc1", "dc2", "east"], 20):
         settings = {} if name == "east" else {"primary_datacenter": "dc1", "retry_join_wan": ["127.0.91.20"]}
@@ -168,7 +171,7 @@ def paths(part):
 
 
 def routes_of_callers(part, world):
-    """A router with every filter. An API gateway applies none of its own cluster."""
+    """Tests a router with every filter. An API gateway ignores local routers, so it is tested only with the peer."""
     cors = {"AllowOrigins": ["https://*.shop.example"], "AllowMethods": ["PUT"]}
     routes = [
         route(
@@ -206,7 +209,7 @@ def routes_of_callers(part, world):
 
 
 def rules_of_services(part, world):
-    """Intentions for single requests and exposed paths at each kind of proxy, for callers in each place."""
+    """Tests L7 intentions and exposed paths at each kind of proxy, for callers in each place."""
     here, called = world.here, [*SIDECARS.values(), "linked"]
     here.put(
         "/config",
@@ -269,7 +272,10 @@ def rules_of_services(part, world):
 
 
 def logins(part, world):
-    """NTLM from and to each kind of proxy. The peer's mesh gateway routes the requests by now, and `client` has its upstreams."""
+    """Tests NTLM logins from and to each kind of proxy.
+
+    Relies on the earlier steps, which make the peer's mesh gateway route requests and register `client`.
+    """
     here = world.here
     for proxy in [*SIDECARS, "ingress", "API"]:
         for place in PLACES:
@@ -302,7 +308,7 @@ def logins(part, world):
 
 
 def one_instance(part, world):
-    """Each upstream reaches the instance that it names, as the clients of Kafka need it."""
+    """Checks that an upstream with `instance` reaches exactly that instance, as Kafka clients require."""
     here = world.here
     here.put("/config", {"Kind": "service-defaults", "Name": "broker", "Protocol": "tcp"})
     for number in (0, 1):
@@ -341,7 +347,7 @@ def one_instance(part, world):
 
 
 def peer_routes(part):
-    """With ACLs: the routes of an exported service apply in its own cluster, with weft's proxy and with Envoy."""
+    """Checks that an exported service's routes apply in its own cluster, with weft's proxy and Envoy, under ACLs."""
     east, west = (
         part.agent(part.weft, address, name) for address, name in [("127.0.91.10", "east"), ("127.0.91.11", "west")]
     )

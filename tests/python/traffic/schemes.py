@@ -1,4 +1,4 @@
-"""An HTTP/2 service gets the `:scheme` of its own connection, from weft's proxies and from Envoy."""
+"""Checks that the `:scheme` that an HTTP/2 service receives matches its own connection, with weft and with Envoy."""
 
 import importlib
 import socketserver
@@ -19,7 +19,7 @@ def h2_library():
 
 
 def serve_http2(part, port, tls=None):
-    """Answers each request with its scheme in the header `scheme`."""
+    """Starts an HTTP/2 server that returns each request's scheme in the response header `scheme`."""
     h2 = h2_library()
 
     def handle(socket, *_):

@@ -1,6 +1,8 @@
-"""A gRPC stream and server-sent events last two minutes through an API gateway without any setting.
+"""Tests long streams and timeouts through an API gateway.
 
-A route's timeout replaces the default of the called proxy."""
+A gRPC stream and server-sent events must last two minutes with default settings. A route's timeout must override
+the default timeout of the destination's proxy.
+"""
 
 import http.client
 import time

@@ -1,4 +1,4 @@
-"""Applications that show what they have received, a client, and the proxies of each kind."""
+"""Helpers of the traffic tests: echo applications, an HTTP client, and functions that start each kind of proxy."""
 
 import collections
 import http.client
@@ -17,7 +17,10 @@ HTTP = {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http
 
 
 def serve(part, address, port, respond, tls=None):
-    """A web server. `respond` gets each request with its `body`, and returns status, headers and body. Returns the requests."""
+    """Starts a web server, and returns a list that collects the method and path of each request.
+
+    `respond` receives each request, with its `body`, and returns the status, headers and body.
+    """
     received = []
 
     class Handler(http.server.BaseHTTPRequestHandler):
@@ -57,7 +60,7 @@ def serve(part, address, port, respond, tls=None):
 
 
 def echo(part, name, address, port, tls=None, pages=None):
-    """An application that answers with its name and the request. `pages`: other responders, by path."""
+    """Starts an application that responds with its name and the request. `pages` maps paths to other handlers."""
 
     def respond(request):
         if request.path in (pages or {}):
@@ -70,7 +73,7 @@ def echo(part, name, address, port, tls=None, pages=None):
 
 
 def send(address, port, path="/", method="GET", body=None, **headers):
-    """The response to one request. In the names of `headers`, `_` stands for `-`."""
+    """Sends one request and returns the response. Underscores in header names are replaced with hyphens."""
     return send_on(http.client.HTTPConnection(address, port, timeout=10), path, method, body, **headers)
 
 
@@ -87,7 +90,10 @@ def send_on(connection, path="/", method="GET", body=None, **headers):
 
 
 def seen(answer, *names):
-    """Of what an `echo` has received: its `name`, the `path`, the `body`, or headers. The status if another has answered."""
+    """Returns the named parts of an `echo` response: `name`, `path`, `body`, or request headers.
+
+    Returns the status instead if the response did not come from an `echo` application.
+    """
     if answer.headers.get("content-type") != "application/json":
         return answer.status
     request = json.loads(answer.body)
@@ -99,7 +105,7 @@ def reason(answer):
 
 
 def refusal(agent, entry):
-    """Why a config entry is refused; empty: it is written."""
+    """Writes a config entry. Returns the error message if it is rejected, and an empty string otherwise."""
     try:
         agent.put("/config", entry)
     except RuntimeError as error:
@@ -108,13 +114,13 @@ def refusal(agent, entry):
 
 
 def problems(agent, proxy=None):
-    """The reasons of the problems of one proxy, or of all."""
+    """Returns the reason and detail of each problem of one proxy, or of all proxies."""
     rows = [row for row in agent.get("/agent/connect/proxies") if proxy in (None, row["ID"])]
     return [f"{problem['Reason']}: {problem['Detail']}" for row in rows for problem in row["Problems"]]
 
 
 def gateway_token(agent, name, *services):
-    """A token with the rights that the guide names for a gateway."""
+    """Returns a token with the permissions that the guide lists for a gateway."""
     if not agent.token:
         return ""
     rules = "".join(f'service "{service}" {{ policy = "write" }}\n' for service in (name, *services))
@@ -126,7 +132,7 @@ def gateway_token(agent, name, *services):
 
 
 def gateway(agent, kind, name, port, *services, **more):
-    """Registers a gateway, and returns its token. `services`: those that a terminating gateway stands for."""
+    """Registers a gateway, and returns its token. `services` are the linked services of a terminating gateway."""
     token = gateway_token(agent, name, *services)
     registration = {"Kind": f"{kind}-gateway", "Name": name, "Address": agent.address, "Port": port} | more
     Api(agent.address, token).put("/agent/service/register", registration)
@@ -142,7 +148,7 @@ def own_process(part, agent, service):
 
 
 def envoy_gateway(part, agent, kind, name, admin_port, token, *flags):
-    """Runs a gateway with Envoy, by the command that Consul has for it."""
+    """Runs a gateway with Envoy, using the Consul-compatible command `weft connect envoy`."""
     part.run(
         f"{name}-envoy",
         [
@@ -172,7 +178,7 @@ def peer(exporter, exporter_name, importer, importer_name):
 
 
 def certificate(part, name, is_authority=True):
-    """The paths of a self-signed certificate for this host name, and of its key."""
+    """Creates a self-signed certificate for a host name, and returns the paths of the certificate and its key."""
     files = [str(part.folder / f"{name}.{kind}") for kind in ("crt", "key")]
     subprocess.run(
         [

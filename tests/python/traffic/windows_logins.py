@@ -1,4 +1,4 @@
-"""NTLM, which logs in a connection: curl is the client, and pyspnego verifies it in the application."""
+"""Tests NTLM, which authenticates a connection rather than a request. curl is the client, pyspnego the server."""
 
 import base64
 import os
@@ -14,7 +14,8 @@ from .tools import certificate, echo, gateway, own_process, reason, send, serve
 PATH = "/account"
 # Only the first of the three requests on a connection has credentials.
 LOGGED_IN = ["ann by NTLM", "ann by connection", "ann by connection"]
-# Each thread of a proxy has its own pool, and the kernel chooses the thread of a connection.
+# Number of unauthenticated requests after a login. Many are needed because each proxy thread has its own pool,
+# and the kernel chooses the thread for a connection.
 STRANGERS = 16
 # What `visit` returns if the login works, and if it is refused.
 WORKS = (LOGGED_IN, {401})
@@ -26,7 +27,7 @@ def spnego():
 
 
 def accounts(part):
-    """The responder of an application with the user `ann`. Like IIS, it remembers the user of a connection."""
+    """Returns a request handler with the user `ann`. Like IIS, it remembers the user of each connection."""
     users = part.folder / "ntlm-users"
     users.write_text("SHOP:ann:secret\n")
     os.environ["NTLM_USER_FILE"] = str(users)
@@ -50,7 +51,7 @@ def accounts(part):
 
 
 def log_in(url, *flags):
-    """The results of three requests on one connection: the account, or status and reason id."""
+    """Makes three requests on one connection. Returns the account, or the status and reason ID, for each."""
     result = "%{stderr}%header{x-account}|%{http_code} %header{x-weft-reason}\\n"
     command = ["curl", "-s", "-m", "10", "--ntlm", "-u", "SHOP\\ann:secret", "-w", result, *flags, url, url, url]
     lines = subprocess.run(command, capture_output=True, text=True, check=False).stderr.splitlines()
@@ -58,13 +59,13 @@ def log_in(url, *flags):
 
 
 def visit(address, port, path=PATH, host="shop"):
-    """Ann's results, and the statuses of the strangers after her."""
+    """Logs in as `ann`, and returns those results and the statuses of later unauthenticated requests."""
     results = log_in(f"http://{address}:{port}{path}", "-H", f"Host: {host}")
     return results, {send(address, port, path, host=host).status for _ in range(STRANGERS)}
 
 
 def windows_logins(part):
-    """With ACLs and TLS. `paths` has the other kinds of proxies and clusters."""
+    """Tests NTLM logins in a cluster with ACLs and TLS. `paths` covers the other kinds of proxies and clusters."""
     files = certificate(part, "shop.example", is_authority=False)
     agent = start(part)
     for number in (1, 2):

@@ -1,4 +1,4 @@
-"""Runs in a pod or on the machine: makes the look-ups and calls of its input, and prints their results, both in JSON."""
+"""Runs in a pod or on the machine. Reads DNS lookups and calls as JSON, and prints their results as JSON."""
 
 import asyncio
 import json
@@ -6,12 +6,12 @@ import sys
 
 from ...compose.stub import FAMILIES, SILENCE_SECONDS, StubClient
 
-# Calls run one after the other, but those whose packets are dropped must not hold up the rest.
+# Calls run sequentially, but the next call starts after this delay so that dropped packets do not block it.
 NEXT_CALL_SECONDS = 0.2
 
 
 async def repeat(client, call, endpoints, attempts):
-    """Calls until every endpoint has answered, or the attempts are used up."""
+    """Repeats a call until every endpoint has responded, a call times out, or `attempts` is reached."""
     results, answered = [], set()
     while len(results) < attempts and len(answered) < endpoints:
         result = await client.call(*call)

@@ -1,4 +1,4 @@
-"""Makes the calls of all callers, and prints how their results differ from the accepted ones."""
+"""Makes the calls of all callers, and prints the differences between their results and the accepted results."""
 
 import collections
 import concurrent.futures
@@ -9,7 +9,7 @@ from .objects import CALLERS, NAMESPACE
 from .policy import CALLER, DENIALS, Answer, difference, endpoints_in
 from .targets import INTERNAL_ROUTES, CallTarget, Endpoint, version_of
 
-# A random choice between two pods misses one of them once in 8 million such series.
+# With this many attempts, random balancing misses one of two pods with a probability of 1 in 8 million.
 ATTEMPTS = 24
 FAILING_ATTEMPTS = 3
 NAMES_SHOWN_MAX = 10
@@ -25,7 +25,11 @@ class MatrixCall(NamedTuple):
 
 
 class Observations(NamedTuple):
-    """`calls` has the set of results of each `MatrixCall`. `facts` has all that no policy changes, by a description."""
+    """The results of one phase.
+
+    `calls` maps each `MatrixCall` to its set of results. `facts` maps a description to a value that no policy
+    should change, such as a DNS answer.
+    """
 
     calls: dict
     facts: dict
@@ -41,7 +45,10 @@ def all_calls(live):
 
 
 def observe(cluster, live, calls, names=()):
-    """`calls` has the accepted results of each call, or None. They decide only how often it is made."""
+    """Makes the calls, looks up `names`, and returns the observations.
+
+    `calls` maps each call to its accepted results or None. These only determine the number of attempts.
+    """
     seen = Observations({}, {})
 
     def observe_from(caller):
@@ -91,7 +98,7 @@ def normalized(live, call, results):
     }
     is_sticky = target.service and live.services[target.service]["spec"]["sessionAffinity"] == "ClientIP"
     if is_sticky and len(endpoints_in(found)) == 1 and endpoints_in(found) <= target.endpoints:
-        # Which pod a caller stays with is chance, so the first stands for any.
+        # Session affinity picks a random pod, so normalize the result to the first endpoint.
         return {one if isinstance(one, str) else one._replace(endpoint=min(target.endpoints)) for one in found}
     return found
 
@@ -108,7 +115,10 @@ def listed(names):
 
 
 def print_differences(seen, accepted):
-    """One fault shows in hundreds of calls, so only one of each kind is printed. Returns a line for each."""
+    """Prints one example of each kind of difference, because a single bug affects hundreds of calls.
+
+    Returns one line for every difference.
+    """
     groups = collections.defaultdict(dict)
     for call in sorted(accepted.calls, key=str):
         got, wanted = seen.calls[call], accepted.calls[call]

@@ -1,18 +1,18 @@
-"""The applications, in the shapes of common charts, and their intentions. Servers are the stub of the Compose test."""
+"""Defines applications modelled on common charts, and their intentions. The servers run the Compose test's stub."""
 
 from ..cluster import manifest
 
 NAMESPACE, IMAGE = "apps", "stub:local"
 MESH_LABEL = "weft/mesh"
 EXCLUDED_PORTS = "consul.hashicorp.com/transparent-proxy-exclude-inbound-ports"
-# The test imitates a NetworkPolicy that opens only this port of the pod, to the account `client`.
+# Annotation for a simulated NetworkPolicy that opens only this port of the pod, and only to the account `client`.
 POLICY_PORT = "test/policy-port"
 CLOSED_PORT = 7999
 VM_ADDRESS, VM_LISTENER = "192.168.77.100", "greet:3306"
 EXTERNAL_IPS = ["198.51.100.1", "2001:db8::1"]
 LOAD_BALANCERS = {"front": ["198.51.100.2", "2001:db8::2"], "ingress": ["198.51.100.3", "2001:db8::3"]}
 CALLERS = ["client-1", "client-2", "scraper", "operator", "stranger", "outsider", "store-0", "vm"]
-# What each account may call. `client` has an intention for every name, and `stranger` has none.
+# The services that each account may call. In addition, `client` may call every service; `stranger` may call none.
 INTENTIONS = {
     "scraper": {"web-metrics", "worker-metrics"},
     "operator": {"web-account", "worker-account", "peers", "front", "store"},
@@ -24,7 +24,7 @@ WEEK_SECONDS = 7 * 86400
 
 
 def pod(name, node, listeners, *, declared=None, account=None, mesh=None, annotations=None, spec=None, **container):
-    """Its label `app` is the name up to the first hyphen."""
+    """Returns a Pod manifest whose `app` label is the part of `name` before the first hyphen."""
     app = name.split("-")[0]
     defaults = {
         "name": "app",
@@ -63,7 +63,7 @@ def callers():
 
 
 def web():
-    """Two versions whose named port differs, behind Services of every kind."""
+    """Yields two pods whose named port has different numbers, and Services of every kind in front of them."""
     for node, number in ((1, 8080), (2, 8081)):
         listeners = f"http:{number} tcp:7000 greet:3306 http:9090 tcp:6060 tcp:127.0.0.1:6061 udp:8125"
         probe = {"httpGet": {"port": "http"}, "periodSeconds": 5, "timeoutSeconds": 20}
@@ -119,7 +119,7 @@ def workers():
 
 
 def store():
-    """A StatefulSet. Its pods have a readiness gate, which the test opens only for the first."""
+    """Yields a StatefulSet and its Services. The test sets the readiness gate only for the first pod."""
     template = pod(
         "store",
         2,
@@ -153,7 +153,7 @@ def store():
 
 
 def rollout():
-    """The test deletes `api-terminating`, which goes on serving."""
+    """Yields pods in each rollout state. The test deletes `api-terminating`, which keeps serving."""
     ports = port("http", 80, 8080, appProtocol="http"), port("rpc", 7000)
     lifecycle = {"preStop": {"sleep": {"seconds": WEEK_SECONDS}}}
     yield pod("api-ready", 1, "http:8080 tcp:7000")
@@ -219,7 +219,7 @@ def without_selector(name, endpoint, number):
 
 
 def primary_service(primary):
-    """As a database's operator writes it for the pod that leads."""
+    """Returns a Service and an EndpointSlice for the primary pod, as a database operator would write them."""
     reference = {"kind": "Pod"} | {key: primary["metadata"][key] for key in ("name", "namespace", "uid")}
     return without_selector(
         "primary",

@@ -1,15 +1,16 @@
-"""Checks that the label changes nothing in Kubernetes applications but the calls that intentions deny. Needs root.
+"""Checks that the mesh label changes nothing for Kubernetes applications, except for calls that intentions deny.
 
     python3 -B -m tests.python.kubernetes WEFT manifests [FOLDER STEP...]
 
-With a FOLDER, only the given steps run. The cluster stays there until `down`, beside all results and differences as text.
+Needs root. With a FOLDER, only the given steps run, and the cluster is kept in that folder until `down`. All
+results and differences are written there as text files.
 
     up          starts a cluster with IPv4 and IPv6, and the applications
     before      records the results without weft
-    install     installs WEFT and the programs beside it, after it has removed an earlier installation and the label
-    label       writes the intentions and the label, and compares
-    uninstall   removes weft if it is there, and compares
-    down        ends the cluster
+    install     removes any earlier installation and the label, then installs WEFT and the programs in its folder
+    label       writes the intentions and the label, and compares the results
+    uninstall   removes weft if it is installed, and compares the results
+    down        stops the cluster
 """
 
 import pathlib
@@ -45,7 +46,7 @@ class Phases:
     def up(self):
         setup.start(self.cluster)
         live = LiveObjects(self.cluster)
-        # This Service was the last change.
+        # `primary` is the last Service that setup creates, so all others are ready once it responds.
         self.wait_for(
             "kube-proxy has all Services",
             live,
@@ -56,7 +57,7 @@ class Phases:
         live = LiveObjects(self.cluster)
         seen = self.observe("before", live, dict.fromkeys(all_calls(live)))
         self.control_file.write_bytes(pickle.dumps(seen))
-        # Two runs in which nothing works would be equal too.
+        # Check that the baseline works, because two runs in which every call fails would also compare equal.
         answered = [call.target for call, results in seen.calls.items() if endpoints_in(results)]
         listeners = {Endpoint(one.name, port) for one in live.workloads.values() for port in one.listeners}
         blocked = {("web-1", 6061), ("web-2", 6061), ("policy7001", 7002), ("policy7002", 7001)}
@@ -129,7 +130,7 @@ class Phases:
         self.cluster.helm("uninstall", "--ignore-not-found")
 
     def wait_for(self, name, live, should_answer):
-        """Only these few calls are repeated until they are right. Those that are compared get no second chance."""
+        """Retries a few calls until each succeeds or fails as expected. The compared calls are never retried."""
 
         def wrong():
             seen = observe(self.cluster, live, dict.fromkeys(should_answer))
@@ -140,7 +141,7 @@ class Phases:
         self.report.check(name, last_result(wrong, []), [])
 
     def observe(self, step, live, calls):
-        # The label leaves open connections alone, so the replicas have to connect again.
+        # The label does not affect open connections, so force the replicas to reconnect.
         self.redis("client", "kill", "type", "replica")
         seen = observe(self.cluster, live, calls, live.names())
         seen.facts[REPLICAS] = last_result(
@@ -180,7 +181,11 @@ def intentions(live):
 
 
 def shows_joining(live, call):
-    """The machine calls the first port of each pod that is not terminating, and each caller one Service."""
+    """Returns whether `call` is one of the probes that detect that the pods have joined the mesh.
+
+    The machine calls the first port of each pod that is not terminating, and each other caller calls one
+    Service.
+    """
     target = call.target
     if call.caller == "vm" and target.owner != "api-terminating":
         return (
@@ -192,7 +197,7 @@ def shows_joining(live, call):
 
 
 def compare_manifests(program, arguments):
-    """Returns whether all checks have passed."""
+    """Runs the steps, and returns whether all checks passed."""
     if arguments:
         folder, *steps = arguments
         if not steps or not set(steps) <= set(STEPS):

@@ -1,4 +1,4 @@
-"""What the label may change in the results of a call. Everything else has to stay as it is under Kubernetes alone."""
+"""Defines how the mesh label may change the results of a call. All else must behave as in plain Kubernetes."""
 
 from typing import NamedTuple
 
@@ -6,7 +6,7 @@ from .objects import EXCLUDED_PORTS, INTENTIONS
 from .targets import Endpoint
 
 DENIALS = {"refused", "reset", "closed", "HTTP 403"}
-# In place of the caller's own address, in the family that it has called.
+# Placeholder for the caller's own address, in the address family of the call.
 CALLER = "the caller"
 
 
@@ -44,37 +44,41 @@ def is_allowed(live, caller, target, endpoint):
 
 
 def guarding_names(live, endpoint):
-    """An intention for any of these opens a port at the pod's own address."""
+    """Returns the names for which an intention allows calls to this port at the pod's own address."""
     services, without_ports = live.services_of(endpoint), live.services_of(Endpoint(endpoint.pod, None))
     has_cluster_ip = any(live.services[name]["spec"]["clusterIP"] != "None" for name in services)
     return services | without_ports | (set() if has_cluster_ip else {live.workloads[endpoint.pod].account})
 
 
 def accepted_results(live, caller, target, plain):
-    """The results that are right with the label, for a call that has the results `plain` without it. Each endpoint among them must answer."""
+    """Returns the accepted results with the label, for a call whose results without the label are `plain`.
+
+    Every endpoint in the returned set must respond.
+    """
     accepted = set()
     for result in plain:
         if isinstance(result, Answer):
-            # Where kube-proxy masquerades, weft need not.
+            # weft may preserve the caller's address where kube-proxy masquerades it.
             accepted |= (
                 {result, result._replace(peer=CALLER)} if is_allowed(live, caller, target, result.endpoint) else DENIALS
             )
             continue
-        # Where packets are dropped, weft may make the connection attempt fail sooner.
+        # Where packets are dropped without the mesh, weft may fail the connection attempt immediately.
         accepted |= {result, "refused", "unreachable"} if result == "timeout" else {result}
-        # With externalTrafficPolicy Local, kube-proxy means a pod to reach all endpoints, but the answer of one on the caller's own node is lost.
+        # With externalTrafficPolicy Local, kube-proxy intends pods to reach all endpoints, but the response of an
+        # endpoint on the caller's own node is lost. With weft, such a call may succeed.
         if result == "timeout" and target.route == "NodePort" and caller.mesh != "disabled":
             accepted |= {
                 Answer(endpoint, CALLER) for endpoint in target.endpoints if is_allowed(live, caller, target, endpoint)
             }
-        # Where a call fails anyway, either reason may come first.
+        # If a call both fails without the mesh and is denied by an intention, either error may occur first.
         if not all(is_allowed(live, caller, target, endpoint) for endpoint in target.endpoints):
             accepted |= DENIALS
     return accepted
 
 
 def difference(results, accepted):
-    """The kind of difference, or None."""
+    """Returns a description of how `results` differ from `accepted`, or None if they match."""
     got, wanted = endpoints_in(results), endpoints_in(accepted)
     if got - wanted:
         return "another pod or port answers" if wanted else "ANSWERS, but must fail"

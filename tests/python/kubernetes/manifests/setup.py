@@ -1,4 +1,4 @@
-"""Starts the cluster and the applications, and stands in for a load balancer, a policy engine and an operator."""
+"""Starts the cluster and the applications, and simulates a load balancer, a policy engine and an operator."""
 
 import json
 import os
@@ -56,7 +56,9 @@ def set_status(cluster, name, **status):
 
 
 def prepare_hosts(cluster):
-    # The kernel limits the rate of ICMP errors, which would make it chance whether a call fails or times out.
+    # Sets up routes and sysctls so that the results of calls are deterministic.
+    #
+    # ICMP rate limiting is disabled, because a call would otherwise fail or time out at random.
     cluster.on("control", "ip", "route", "add", "blackhole", "default", check=True)
     cluster.on("control", "ip", "-6", "route", "add", "blackhole", "default", check=True)
     for node in NODES:
@@ -64,7 +66,8 @@ def prepare_hosts(cluster):
             node, "sh", "-ec", "cd /proc/sys/net; echo 0 >ipv4/icmp_ratemask; echo >ipv6/icmp/ratemask", check=True
         )
         cluster.kubectl(NAMESPACE, "label", "node", node, f"topology.kubernetes.io/zone=zone-{node}")
-    # A node that forwards a call to the other node would redirect the machine's later packets there.
+    # Ignore ICMP redirects. A node that forwards a call to the other node would otherwise reroute the machine's
+    # later packets.
     cluster.on(
         "vm",
         "sysctl",

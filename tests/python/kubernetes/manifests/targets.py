@@ -6,13 +6,16 @@ from typing import NamedTuple
 
 from .objects import CLOSED_PORT, MESH_LABEL, NAMESPACE, VM_ADDRESS, VM_LISTENER
 
-# What a machine beside the cluster has no route or resolver for.
+# Routes that the machine outside the cluster cannot use, because it has no resolver or IP route for them.
 INTERNAL_ROUTES = ("name", "ClusterIP")
 
 
 @dataclasses.dataclass
 class Workload:
-    """A pod, or the machine. `mesh` is the mode once the namespace has its label; `listeners` has the stub's kind by port."""
+    """A pod, or the machine outside the cluster.
+
+    `mesh` is its mode once the namespace has the label. `listeners` maps each port to the stub's protocol.
+    """
 
     name: str
     addresses: list
@@ -28,7 +31,11 @@ class Endpoint(NamedTuple):
 
 
 class CallTarget(NamedTuple):
-    """`owner` is a Service or a pod, `host` is for the HTTP header, and `service` is empty where the address chooses the pod."""
+    """An address and port to call.
+
+    `owner` is the name of a Service or a pod, and `host` is the HTTP Host header. `service` is empty if the
+    address identifies a single pod.
+    """
 
     owner: str
     route: str
@@ -76,7 +83,8 @@ class LiveObjects:
         self.workloads = {name: workload_of(pod) for name, pod in self.pods.items()}
         self.workloads["vm"] = Workload("vm", [VM_ADDRESS, "fd00:77::100"], listeners_of([VM_LISTENER]))
         owners = {address: one.name for one in self.workloads.values() for address in one.addresses}
-        # By Service and name of the port, ready or not. A Service without ports has them under None.
+        # Endpoints by Service and port name, including unready ones. A Service without ports uses the port name
+        # None.
         self.endpoints = {name: {} for name in self.services}
         for one in slices.values():
             by_port = self.endpoints[one["metadata"]["labels"]["kubernetes.io/service-name"]]
@@ -102,7 +110,7 @@ class LiveObjects:
     def targets(self):
         found = [target for name in self.workloads for target in self.pod_targets(name)]
         found += [target for name in self.services for target in self.service_targets(name)]
-        # Redis does not speak the stub's protocols.
+        # Skip Redis, which does not speak the stub's protocols.
         return [target for target in found if all(self.workloads[one.pod].listeners for one in target.endpoints)]
 
     def pod_targets(self, name):
@@ -117,7 +125,9 @@ class LiveObjects:
                     yield CallTarget(name, "hostPort", kind, address, address, outer, endpoints)
 
     def service_targets(self, owner):
-        """The addresses of a headless Service are those of its pods, so it adds only a look-up."""
+        """Yields the targets of a Service. A headless Service has none, because its addresses are those of its
+        pods.
+        """
         name = self.services[owner]["spec"].get("externalName", owner).split(".")[0]
         spec, balancer = self.services[name]["spec"], self.services[name]["status"]["loadBalancer"]
         if spec["clusterIP"] == "None":
@@ -127,12 +137,13 @@ class LiveObjects:
             "external IP": spec.get("externalIPs", []),
             "load balancer": [one["ip"] for one in balancer.get("ingress", [])],
         }
-        # Packets to a port that a Service lacks may be dropped, which is slow to observe. Those with many ports stand for all.
+        # Only Services with more than two ports are also called on an undefined port. Such packets may be
+        # dropped, which is slow to observe.
         for port in spec["ports"] + [{"name": "", "port": CLOSED_PORT}] * (len(spec["ports"]) > 2):
             endpoints = frozenset(self.endpoints[name].get(port["name"], []))
             fallback = "http" if port.get("appProtocol") == "http" else "tcp"
             kind = next((self.workloads[one.pod].listeners.get(one.port, fallback) for one in endpoints), fallback)
-            # Only in HTTP does a call by name differ from one by address.
+            # A call by name differs from a call by address only in HTTP, through the Host header.
             if kind == "http":
                 yield CallTarget(owner, "name", kind, owner, spec["clusterIP"], port["port"], endpoints, name)
             if owner != name:
