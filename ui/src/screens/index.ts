@@ -1,6 +1,6 @@
 /**
- * All screens, and the navigation. Each folder beside this file is one screen with its parts, and exports the list of its
- * addresses: a new part of a screen needs no change here.
+ * Defines all screens and the navigation menu. Each subfolder implements one screen and exports its routes, so
+ * adding a route to a screen needs no change here.
  */
 import { OidcCallback } from "../shell/oidc-login";
 import { aclScreens } from "./acl";
@@ -47,7 +47,7 @@ export const screens: readonly ScreenDefinition[] = [
 
 interface NavigationEntry {
   title: string;
-  /** Its first part marks the entry as current, as does each part in `also`. */
+  /** Link target. The entry is highlighted when the first segment of the current path matches `path` or `also`. */
   path: string;
   also?: string;
 }

@@ -3,13 +3,13 @@ import type { ComponentType } from "preact";
 import type { PathParameters } from "../core/paths";
 
 export interface ScreenProps {
-  /** Values of the named parts of the path, decoded. */
+  /** Decoded values of the named path parameters. */
   parameters: PathParameters;
 }
 
-/** A screen and its addresses below the datacenter. */
+/** A screen and its URL pattern, relative to the datacenter path. */
 export interface ScreenDefinition {
-  /** Pattern of `matchPath`, such as `services/:name/:tab?`. The first match counts. */
+  /** Pattern for `matchPath`, such as `services/:name/:tab?`. The first matching screen is used. */
   path: string;
   component: ComponentType<ScreenProps>;
 }

@@ -3,7 +3,7 @@ import { test } from "node:test";
 
 import { copyOf, grantsText, KINDS, recordPath, rulesProblem, titleOf, withGrant } from "./acl-record";
 
-test("a right is added once, by its name", () => {
+test("grants are added by name, and duplicates or blank names are ignored", () => {
   let role = withGrant({ Policies: [{ ID: "p", Name: "deploy" }] }, "Policies", " deploy ");
   role = withGrant(role, "ServiceIdentities", "web");
   role = withGrant(role, "TemplatedPolicies", "builtin/service api");
@@ -12,7 +12,7 @@ test("a right is added once, by its name", () => {
   assert.equal(withGrant(role, "NodeIdentities", " "), role);
 });
 
-test("records have a name for people, and a path", () => {
+test("records have a display name and an API path", () => {
   assert.equal(titleOf({ AccessorID: "1f4c7a52-7f0e", Description: " " }), "Token 1f4c7a52");
   assert.equal(
     titleOf({
@@ -28,7 +28,7 @@ test("records have a name for people, and a path", () => {
   assert.equal(recordPath(KINDS[0]!), "/v1/acl/token");
 });
 
-test("a copy has neither ids nor secrets", () => {
+test("copy of a record omits its ids and secret", () => {
   const token = {
     AccessorID: "a",
     SecretID: "s",
@@ -38,11 +38,11 @@ test("a copy has neither ids nor secrets", () => {
     ModifyIndex: 9,
   };
   assert.deepEqual(copyOf(token), { Description: "ci", Policies: [{ Name: "deploy" }] });
-  // Slashes are in names of built-in policies alone.
+  // Only the names of built-in policies may contain slashes.
   assert.equal(copyOf({ ID: "p", Name: "builtin/global-read-only" }).Name, "builtin-global-read-only-copy");
 });
 
-test("errors in rules have their line", () => {
+test("line and column are parsed from a rule error", () => {
   const problem = rulesProblem(
     'Failed to parse ACL rules: 2:11: Invalid service policy: "reed" is not an access level here',
   );

@@ -1,40 +1,40 @@
-/** Records of access control: their kinds, addresses and names. */
+/** ACL records: their kinds, API paths and display names. */
 import type { EmptyState } from "../../components/loaded-data";
 import { datacenter } from "../../core/datacenter";
 import { names } from "../../core/format";
 import { url } from "../../core/paths";
 
-/** A record of any kind; each kind has some of the fields. */
+/** An ACL record of any kind. Each kind uses a subset of the fields. */
 export interface AclRecord {
   ID?: string;
   /** Public id of a token. */
   AccessorID?: string;
-  /** Shown only in the answer to its creation. */
+  /** Secret of a token. The API returns it only when the token is created. */
   SecretID?: string;
   Name?: string;
   Description?: string;
   ModifyIndex?: number;
   CreateTime?: string;
-  /** What tokens and roles give. */
+  /** Grants of a token or role. */
   Policies?: readonly RecordLink[] | null;
   Roles?: readonly RecordLink[] | null;
   ServiceIdentities?: readonly { ServiceName: string }[] | null;
   NodeIdentities?: readonly { NodeName: string }[] | null;
   TemplatedPolicies?: readonly { TemplateName: string; TemplateVariables?: { name?: string; Name?: string } }[] | null;
-  /** Of a token. */
+  /** Token fields. */
   Local?: boolean;
   AuthMethod?: string;
   ExpirationTime?: string;
   ExpirationTTL?: string;
   ExpandedPolicies?: readonly AclRecord[] | null;
-  /** Of a policy. */
+  /** Policy fields. */
   Rules?: string;
   Datacenters?: readonly string[] | null;
-  /** Of an auth method. */
+  /** Auth method fields. */
   Type?: string;
   MaxTokenTTL?: string;
   Config?: unknown;
-  /** Of a binding rule. */
+  /** Binding rule fields. */
   Selector?: string;
   BindType?: string;
   BindName?: string;
@@ -46,13 +46,13 @@ interface RecordLink {
   Name: string;
 }
 
-/** A kind of record, with its own list. */
+/** A kind of ACL record. Each kind has its own list page. */
 export interface RecordKind {
-  /** In addresses of the UI, and of the API's list. */
+  /** Path segment in UI URLs and in the API's list endpoint. */
   part: "tokens" | "policies" | "roles" | "auth-methods" | "binding-rules";
   title: string;
   noun: string;
-  /** Lists of records that depend on one of this kind, each with the parameter that selects them. */
+  /** Kinds of records that can depend on this kind, each with the query parameter that filters their list. */
   uses?: readonly (readonly [part: RecordKind["part"], parameter: string])[];
   empty: EmptyState;
 }
@@ -108,18 +108,18 @@ export const KINDS: readonly RecordKind[] = [
 
 export const idOf = (record: AclRecord) => record.AccessorID ?? record.ID ?? record.Name ?? "";
 
-/** Path of one record in the API; without an id, for a new one. */
+/** Returns the API path of a record. Without an id, returns the path for creating a record. */
 export const recordPath = ({ noun }: RecordKind, id = "") =>
   url`/v1/acl/${noun.replace(" ", "-")}${{ encoded: id && "/" }}${id}`;
 
-/** The name of a record for people. */
+/** Returns the display name of a record. */
 export function titleOf(record: AclRecord): string {
   if (record.BindType) return `${record.AuthMethod ?? ""}: ${bindingText(record)}`;
   if (record.Name !== undefined) return record.Name;
   return record.Description?.trim() ? record.Description : `Token ${idOf(record).slice(0, 8)}`;
 }
 
-/** Ways to give rights to a token or role. Binding rules have them as `BindType`. */
+/** Ways to grant permissions to a token or role. Binding rules select one of them with `BindType`. */
 export const GRANTS = [
   { field: "Policies", noun: "policy", bindType: "policy", list: "/v1/acl/policies" },
   { field: "Roles", noun: "role", bindType: "role", list: "/v1/acl/roles" },
@@ -128,7 +128,7 @@ export const GRANTS = [
   { field: "TemplatedPolicies", noun: "template", bindType: "templated-policy", list: "/v1/acl/templated-policies" },
 ] as const;
 
-/** What a binding rule gives to a login, such as `service web`. */
+/** Describes what a binding rule grants at login, such as `service web`. */
 function bindingText({ BindType, BindName, BindVars }: AclRecord): string {
   const noun = GRANTS.find((grant) => grant.bindType === BindType)?.noun;
   return [noun, BindName, BindVars?.Name ?? BindVars?.name].filter(Boolean).join(" ");
@@ -148,7 +148,10 @@ export function grantName(grant: GivenGrant): string {
   return [grant.TemplateName, grant.TemplateVariables?.Name ?? grant.TemplateVariables?.name].filter(Boolean).join(" ");
 }
 
-/** Adds a grant to a record; `text` is its name, for a template followed by a space and the name that it is for. */
+/**
+ * Adds a grant to a record. `text` is the name of the grant. For a template, it is the template name, a space, and
+ * the value of the `Name` variable.
+ */
 export function withGrant(record: AclRecord, field: GrantField, text: string): AclRecord {
   const name = text.trim();
   if (name === "" || record[field]?.some((grant) => grantName(grant) === name)) return record;
@@ -163,7 +166,7 @@ export function withGrant(record: AclRecord, field: GrantField, text: string): A
   return { ...record, [field]: [...(record[field] ?? []), grant] };
 }
 
-/** What a token or role gives, such as `policy deploy, service web`. */
+/** Describes the grants of a token or role, such as `policy deploy and service web`. */
 export function grantsText(record: AclRecord): string {
   return names(
     GRANTS.flatMap(({ field, noun }) => (record[field] ?? []).map((grant) => `${noun} ${grantName(grant)}`)),
@@ -171,16 +174,16 @@ export function grantsText(record: AclRecord): string {
   );
 }
 
-/** Fields that a copy does not take over. */
+/** Fields that are omitted when a record is copied. */
 const OWN_FIELDS = new Set(["ID", "AccessorID", "SecretID", "CreateTime", "ModifyIndex", "ExpirationTime"]);
 
-/** A new record with the content of another one. */
+/** Returns a copy of a record that can be saved as a new record. */
 export function copyOf(record: AclRecord): AclRecord {
   const copy = Object.fromEntries(Object.entries(record).filter(([field]) => !OWN_FIELDS.has(field))) as AclRecord;
   return record.Name ? { ...copy, Name: `${record.Name.replace(/\W/g, "-")}-copy` } : copy;
 }
 
-/** Position of an error in rules, in the agent's refusal: `2:11: Invalid service policy: …`. */
+/** An error in policy rules, parsed from an agent message such as `2:11: Invalid service policy: …`. */
 export interface RulesProblem {
   line: number;
   column: number;
@@ -192,6 +195,6 @@ export function rulesProblem(message: string): RulesProblem | undefined {
   return text ? { line: Number(line), column: Number(column), text } : undefined;
 }
 
-/** Policies that are part of every cluster: their rules are fixed. */
+/** Returns whether the record is a built-in policy, whose rules cannot be changed. */
 export const isBuiltIn = (record: AclRecord) =>
   record.Rules !== undefined && (record.ID ?? "").startsWith("00000000-0000-0000-0000-0000000000");

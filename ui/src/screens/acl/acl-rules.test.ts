@@ -17,7 +17,7 @@ operator = "read" /* mesh { too } */
 `;
 const here = { services: ["web", "api", "payments", "stock", "currency"], nodes: ["n1", "n2"] };
 
-test("the most exact rule decides", () => {
+test("most specific rule determines the access", () => {
   const rules = mergeRules([SHOP]);
   const cases: [string, string, string][] = [
     ["service", "web", "write"],
@@ -36,7 +36,7 @@ test("the most exact rule decides", () => {
     assert.equal(accessTo(rules, resource, name), access, `${resource} ${name}`);
 });
 
-test("JSON has the same rules, and a denial in one policy is the strongest", () => {
+test("JSON rules merge with HCL rules, and deny takes precedence", () => {
   const json =
     '{"service": [{"web": {"policy": "read"}}, {"api": {"policy": "write"}}], "key_prefix": {"": {"policy": "list"}}, "acl": "read"}';
   const rules = mergeRules([json, 'service "api" { policy = "deny" }', 'service "web" { policy = "write" }']);
@@ -48,7 +48,7 @@ test("JSON has the same rules, and a denial in one policy is the strongest", () 
   assert.equal(accessTo(mergeRules([""], true), "service", "web"), "write");
 });
 
-test("rights are sentences about what exists here", () => {
+test("permissions are summarized for the services and nodes that exist", () => {
   assert.deepEqual(allowedHere(mergeRules([SHOP]), here), {
     Services: "reads 4 of 5, not payments; writes web",
     Intentions: "reads 4 of 5, not payments; writes web",
@@ -70,7 +70,7 @@ test("rights are sentences about what exists here", () => {
       Sessions: "writes those of n…",
     },
   );
-  // While rules are typed, they are often incomplete.
+  // Rules are often incomplete while the user is typing.
   for (const text of ["service", 'service "web" {', "}}", '{"a":', "{ {"])
     assert.deepEqual(allowedHere(mergeRules([text]), { services: [], nodes: [] }), {}, text);
 });

@@ -1,18 +1,22 @@
 /**
- * What the rules of policies allow, in words.
+ * Summarizes the permissions that policy rules grant.
  *
- * The agent decides about each request. This follows the same order for the names that exist here: an exact name before
- * prefixes, the longest prefix first, and the strongest access if several policies have a rule for one name.
+ * The summary is for display only, because the agent authorizes each request. It uses the agent's precedence: an
+ * exact name wins over prefixes, the longest prefix wins, and the strongest access wins if several policies have a
+ * rule for the same name.
  */
 import { names } from "../../core/format";
 
-/** Names with a value, or with a block of their own. */
+/** A parsed block: a list of names, each with a string value or a nested block. */
 type RuleBlock = [name: string, value: string | RuleBlock][];
 
-/** Texts, words and braces. In valid rules, nothing between them has a meaning. */
+/** Matches quoted strings, comments, words and braces. All other characters in valid rules can be ignored. */
 const TOKEN = /"((?:[^"\\]|\\.)*)"|(?:#|\/\/).*|\/\*[^]*?\*\/|([\w.-]+)|([{}])/g;
 
-/** Reads a block of HCL or JSON. Texts begin with a space, unlike braces; the next token is the last one. */
+/**
+ * Parses a block of HCL or JSON. `tokens` is in reverse order. String tokens have a leading space, which
+ * distinguishes them from braces.
+ */
 function readBlock(tokens: string[]): RuleBlock {
   const block: RuleBlock = [];
   const readBlocks = () => {
@@ -24,7 +28,7 @@ function readBlock(tokens: string[]): RuleBlock {
     return entries;
   };
   for (let token = tokens.at(-1); token && token !== "}"; token = tokens.at(-1)) {
-    // The braces around a whole JSON text have no name.
+    // The outer braces of a JSON document are not preceded by a name.
     if (token === "{") {
       block.push(...readBlocks());
       continue;
@@ -42,7 +46,10 @@ function readBlock(tokens: string[]): RuleBlock {
   return block;
 }
 
-/** The rules that apply in the namespace `default`: those outside blocks for namespaces, and those in its own. */
+/**
+ * Returns the rules that apply to the `default` namespace: top-level rules, and rules in namespace blocks that
+ * match it.
+ */
 function rulesOfDefault(block: RuleBlock): RuleBlock {
   return block.flatMap(([kind, value]): RuleBlock => {
     if (!kind.startsWith("namespace") || typeof value === "string") return [[kind, value]];
@@ -54,15 +61,15 @@ function rulesOfDefault(block: RuleBlock): RuleBlock {
 const STRENGTH = ["", "read", "list", "write", "deny"];
 const stronger = (a = "", b = "") => (STRENGTH.indexOf(a) > STRENGTH.indexOf(b) ? a : b);
 
-/** Letter case matters in these names alone. */
+/** Returns whether the names of this resource are case-sensitive. */
 const isExact = (resource: string) => resource === "key" || resource === "event";
 const CLUSTER = ["operator", "keyring", "mesh", "peering"];
 const LABELLED = ["key", "session", "agent", "event", "query"];
 
-/** The access that rules give, by resource, and then by name; a prefix ends with `*`. */
+/** Access levels by resource and then by name. A prefix ends with `*`. */
 export type MergedRules = ReadonlyMap<string, ReadonlyMap<string, string>>;
 
-/** Merges the rules of several policies. With the default policy `allow`, a name without a rule may be changed. */
+/** Merges the rules of several policies. If the default policy is `allow`, names without a rule get write access. */
 export function mergeRules(texts: readonly string[], isAllowedByDefault = false): MergedRules {
   const merged = new Map<string, Map<string, string>>();
   const add = (resource: string, label: string, access = "") => {
@@ -93,7 +100,7 @@ export function mergeRules(texts: readonly string[], isAllowedByDefault = false)
       }
     }
   }
-  // A rule for a service has one for its intentions in it.
+  // Each service rule implies a rule for the intentions of that service.
   for (const [label, access] of merged.get("service") ?? []) {
     const given = merged.get("given intention")?.get(label) ?? "";
     add("intention", label, given !== "" ? given : /read|write/.test(access) ? "read" : "deny");
@@ -108,7 +115,7 @@ export function mergeRules(texts: readonly string[], isAllowedByDefault = false)
   return merged;
 }
 
-/** The access to one name: `read`, `list`, `write`, `deny`, or nothing if there is no rule. */
+/** Returns the access level for a name: `read`, `list`, `write`, `deny`, or an empty string if no rule matches. */
 export function accessTo(rules: MergedRules, resource: string, name = ""): string {
   const found = rules.get(resource);
   const wanted = isExact(resource) ? name : name.toLowerCase();
@@ -118,13 +125,13 @@ export function accessTo(rules: MergedRules, resource: string, name = ""): strin
   return access ?? "";
 }
 
-/** Names that rules are compared with. */
+/** Existing services and nodes that the rules are evaluated against. */
 export interface NamesHere {
   services: readonly string[];
   nodes: readonly string[];
 }
 
-/** What the rules allow, in words by subject. Subjects without any access are left out. */
+/** Describes what the rules allow, by resource category. Categories without any access are omitted. */
 export function allowedHere(rules: MergedRules, here: NamesHere): Record<string, string> {
   const cluster = CLUSTER.map((resource) => [accessTo(rules, resource), resource] as const);
   const acl = accessTo(rules, "acl");
@@ -153,7 +160,7 @@ export function allowedHere(rules: MergedRules, here: NamesHere): Record<string,
   return Object.fromEntries(Object.entries(given).filter(([, text]) => text !== ""));
 }
 
-/** Such as `reads 4 of 5, not payments; writes web`. */
+/** Summarizes the access to the names in `all`, such as `reads 4 of 5, not payments; writes web`. */
 function countText(rules: MergedRules, resource: string, all: readonly string[]): string {
   const may = (access: RegExp) => all.filter((name) => access.test(accessTo(rules, resource, name)));
   const [read, written] = [may(/read|write/), may(/write/)];
@@ -166,13 +173,13 @@ function countText(rules: MergedRules, resource: string, all: readonly string[])
     read.length > 0 && `reads ${whole(read) || `${read.length} of ${all.length}`}${except}`,
     written.length > 0 && `writes ${names(written)}`,
   ];
-  // A rule for names that do not exist yet.
+  // True if the rules only grant access to names that do not exist yet.
   const isWaiting =
     read.length === 0 && [...(rules.get(resource)?.values() ?? [])].some((access) => /read|write/.test(access));
   return isWaiting ? `none of the ${all.length} here` : parts.filter(Boolean).join("; ");
 }
 
-/** Such as `writes app/…; reads all others; not app/license`. */
+/** Summarizes rules by their labels, such as `writes app/…; reads all others; not app/license`. */
 function labelText(rules: ReadonlyMap<string, string> | undefined, before = ""): string {
   const labels = (wanted: string) => {
     const found = [...(rules ?? [])].filter(([, access]) => access === wanted).map(([label]) => label);

@@ -7,7 +7,7 @@ import { useResource } from "../../core/resource";
 import type { ServiceSummary } from "../../data/catalog";
 import { allowedHere, mergeRules } from "./acl-rules";
 
-/** What the rules of some policies allow in this cluster, in words. */
+/** Shows a summary of what the given policy rules allow in this cluster. */
 export function AllowedHere({ rules }: { rules: readonly string[] }) {
   const services = useResource<ServiceSummary[]>("/v1/internal/ui/services?ns=default", ["services"], {
     atMostEveryMillis: 5_000,

@@ -71,7 +71,7 @@ function RecordList({ kind }: { kind: RecordKind }) {
   );
 }
 
-/** What a list shows beside the names. */
+/** The detail column of each list, shown next to the name. */
 const DETAILS: Record<RecordKind["part"], [title: string, text: (record: AclRecord) => string]> = {
   tokens: ["Gives", grantsText],
   policies: ["Description", (policy) => policy.Description ?? ""],

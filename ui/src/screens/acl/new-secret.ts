@@ -1,4 +1,4 @@
-/** The secret of a token that was just created: the agent never shows it again. */
+/** The secret of a newly created token. The agent never returns it again. */
 import { signal } from "@preact/signals";
 
 import { token } from "../../core/session";
@@ -8,6 +8,6 @@ interface NewSecret {
   secret: string;
 }
 
-/** Stays until the user has saved it, also while other screens are open. */
+/** Holds the secret until the user confirms that it is saved, even if the user navigates to other screens. */
 export const newSecret = signal<NewSecret | undefined>(undefined);
 token.subscribe(() => (newSecret.value = undefined));

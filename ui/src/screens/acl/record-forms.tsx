@@ -18,11 +18,11 @@ import {
 } from "./acl-record";
 import { RulesField } from "./rules-field";
 
-/** What the form of a record changes: its fields, and text that is not part of it yet. */
+/** Form state of a record: the edited fields, and input that has not been applied to the record yet. */
 export interface RecordChanges extends AclRecord {
-  /** A grant that is typed, but not added. */
+  /** A grant that the user has typed but not added yet. */
   pending?: { field: GrantField; text: string };
-  /** The configuration of an auth method, which may have errors. */
+  /** JSON text of an auth method's configuration. It may be invalid. */
   configText?: string;
 }
 
@@ -36,7 +36,7 @@ interface RecordFormProps {
 
 const options = (values: readonly string[]) => values.map((value) => ({ value, label: value }));
 
-/** The fields of a record. */
+/** Shows the form fields of an ACL record. */
 export function RecordForm({ kind: { part }, record, isNew, change, problem }: RecordFormProps) {
   const text = (name: "Name" | "Description" | "Selector" | "MaxTokenTTL", label: string = name, hint?: string) => (
     <TextField label={label} value={record[name] ?? ""} onInput={(value) => change({ [name]: value })} hint={hint} />
@@ -94,7 +94,7 @@ export function RecordForm({ kind: { part }, record, isNew, change, problem }: R
 
 type PartFormProps = Pick<RecordFormProps, "record" | "change">;
 
-/** Policies, roles and identities of a token or role. */
+/** Edits the policies, roles and identities of a token or role. */
 function GrantsField({ record, change, hasRoles }: PartFormProps & { hasRoles: boolean }) {
   const { field, text } = record.pending ?? { field: "Policies", text: "" };
   const kinds = GRANTS.filter((grant) => hasRoles || grant.field !== "Roles");
@@ -154,7 +154,7 @@ const HINTS: Record<GrantField, string> = {
   TemplatedPolicies: "The template, a space, and the name that it is for, as in builtin/service web.",
 };
 
-/** Names for suggestions, from a list of records or an object. */
+/** Fetches names for autocompletion. The response is either a list of records or an object keyed by name. */
 function useNames(path: string | undefined): string[] {
   const { data } = useResource<{ Name?: string; Node?: string }[] | Record<string, unknown>>(path);
   return Array.isArray(data) ? data.map((row) => row.Name ?? row.Node ?? "") : Object.keys(data ?? {});
@@ -162,7 +162,7 @@ function useNames(path: string | undefined): string[] {
 
 const callback = () => `${window.location.origin}${settings.contentPath}oidc/callback`;
 
-/** What each type of auth method needs at least. */
+/** Minimal configuration template for each type of auth method. */
 const CONFIGS: Record<string, () => unknown> = {
   oidc: () => ({
     OIDCDiscoveryURL: "",

@@ -35,12 +35,12 @@ import { configText, RecordForm, type RecordChanges } from "./record-forms";
 
 const ANONYMOUS = "00000000-0000-0000-0000-000000000002";
 
-/** One record, or a new one: `?from=ID` makes it a copy. */
+/** Shows an existing record or the form for a new one. `?from=ID` prefills the form with a copy of that record. */
 export function RecordPage({ kind, id }: { kind: RecordKind; id: string }) {
   const isNew = id === "create";
   const source = isNew ? (address.value.query.get("from") ?? "") : id;
   const found = useResource<AclRecord>(source ? recordPath(kind, source) : undefined, isNew ? [] : ["acl"]);
-  // The agent refuses unknown tokens as it does unknown secrets.
+  // The agent returns the same error for an unknown token id as for an unknown secret. Treat it as "not found".
   const error =
     found.error?.reason === "acl.token.unknown" ? { ...found.error, kind: "not-found" as const } : found.error;
   const method = address.value.query.get("method");
@@ -51,7 +51,7 @@ export function RecordPage({ kind, id }: { kind: RecordKind; id: string }) {
       title={isNew ? `New ${kind.noun}` : record ? titleOf(record) : kind.title}
       parent={{ title: kind.title, href: link`acls/${kind.part}` }}
       actions={
-        // Tokens of logins cannot be copied.
+        // Tokens created by a login cannot be cloned.
         record &&
         !isNew &&
         (!record.AuthMethod || record.BindType) && (
@@ -108,7 +108,7 @@ function RecordEditor({ kind, record: loaded, isNew, reload }: RecordEditorProps
   const write = useWrite<AclRecord>();
   const missing = useMissingRight("acl:write");
   const own = useOwnToken().data?.AccessorID;
-  // The answer to a write is newer than what was read before it.
+  // Prefer the response to the last write if it is newer than the loaded record.
   const record = (saved?.ModifyIndex ?? 0) > (loaded.ModifyIndex ?? 0) ? { ...loaded, ...saved } : loaded;
   const id = isNew ? "" : idOf(record);
   const list = link`acls/${kind.part}`;
@@ -125,7 +125,7 @@ function RecordEditor({ kind, record: loaded, isNew, reload }: RecordEditorProps
   };
   const save = async () => {
     const body = bodyOf(kind, shown, configText(shown));
-    // These records have no check-and-set: look first, so that no change of others is lost.
+    // ACL records do not support check-and-set. Read the record first to avoid overwriting a concurrent change.
     if (!isNew || kind.part === "auth-methods") {
       const current = await read<AclRecord>(recordPath(kind, id || body.Name));
       if (current.ok && isNew) {
@@ -221,7 +221,7 @@ function RecordEditor({ kind, record: loaded, isNew, reload }: RecordEditorProps
   );
 }
 
-/** What is sent to the agent. */
+/** Builds the request body for saving a record. */
 function bodyOf({ part }: RecordKind, { pending, ...record }: RecordChanges, config: string): AclRecord {
   const body = { ...(pending ? withGrant(record, pending.field, pending.text) : record), configText: undefined };
   if (part === "auth-methods")
@@ -236,7 +236,7 @@ interface DependentRecord {
   record: AclRecord;
 }
 
-/** The records that depend on another one. */
+/** Fetches the records that depend on the record with this id. */
 function useDependents({ uses = [] }: RecordKind, id: string): DependentRecord[] {
   const useList = ([part, parameter]: readonly [string, string] = ["", ""]) => {
     const { data } = useResource<AclRecord[]>(id && part ? url`/v1/acl/${part}?${parameter}=${id}` : undefined, [

@@ -7,11 +7,11 @@ interface RulesFieldProps {
   text: string;
   onInput: (text: string) => void;
   isReadOnly: boolean;
-  /** The error that the agent has found. */
+  /** The error that the agent reported for the rules. */
   problem: RulesProblem | undefined;
 }
 
-/** The rules of a policy, with a link to the line of the first error. */
+/** Editor for the rules of a policy, with a link to the line of the first error. */
 export function RulesField({ text, onInput, isReadOnly, problem }: RulesFieldProps) {
   const frame = useRef<HTMLDivElement>(null);
   const goToProblem = ({ line }: RulesProblem) => {

@@ -1,4 +1,4 @@
-/** Canaries as `/v1/canaries` and `/v1/canary/status/NAME` describe them, and their state in words. */
+/** Types for the responses of `/v1/canaries` and `/v1/canary/status/NAME`, and status texts for canaries. */
 import { count } from "../../core/format";
 
 export interface CanaryFigures {
@@ -18,35 +18,35 @@ export interface CanaryStatus {
   Baseline: string;
   /** `running`, `paused`, `completed`, `failed`, `aborted` or `stopped`. */
   State: string;
-  /** In percent, as are `Steps` and `MaxErrors`. */
+  /** Traffic share of the new version, in percent. `Steps` and `MaxErrors` are also percentages. */
   Share: number;
-  /** From 1. */
+  /** Number of the current step, starting at 1. */
   Step: number;
   Steps: readonly number[];
   Every: string;
   MaxErrors: number;
-  /** Empty: relative to the present version. */
+  /** Limit for the p99 latency. If empty, the limit is relative to the baseline version. */
   MaxLatency: string;
   MinRequests: number;
   StartedAt: string;
   EndedAt: string;
-  /** Why it has ended. */
+  /** The reason why the canary ended. */
   Message: string;
   /** The steps that the new version has passed. */
   Checks: readonly (CanaryCounts & { Share: number })[];
-  /** These two are only in the status of an active canary. */
+  /** `WaitsFor` and `Current` are present only while the canary is active. */
   WaitsFor?: string;
   Current?: CanaryCounts;
 }
 
 export const isActive = ({ State }: CanaryStatus) => State === "running" || State === "paused";
 
-/** The state as a status of `StatusMark`. A canary that runs has no verdict yet. */
+/** Maps the state to a `StatusMark` status. An active canary is `unknown` because it has no result yet. */
 export function canaryMark({ State }: CanaryStatus): string {
   return { completed: "passing", failed: "critical", aborted: "warning", stopped: "warning" }[State] ?? "unknown";
 }
 
-/** The state in one sentence. */
+/** Describes the state of a canary in one sentence. */
 export function canaryText(canary: CanaryStatus): string {
   const { State, Step, Steps, Share, Version, Message } = canary;
   const state = State.charAt(0).toUpperCase() + State.slice(1);
@@ -54,7 +54,7 @@ export function canaryText(canary: CanaryStatus): string {
   return Message ? `${state}: ${Message}` : state;
 }
 
-/** What the leader waits for before the next step; empty: nothing. */
+/** Describes what the leader is waiting for before the next step. Returns an empty string if it is not waiting. */
 export function waitText({ WaitsFor = "", MinRequests, Version }: CanaryStatus): string {
   const texts: Record<string, string> = {
     time: "Waiting for this step to end.",

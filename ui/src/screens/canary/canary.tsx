@@ -23,11 +23,11 @@ import {
 } from "./canary-status";
 import "./canary.css";
 
-/** All canaries that the token may read, also those that have ended. */
+/** Fetches all canaries that the token may read, including finished ones. */
 export const useCanaries = () =>
   useResource<CanaryStatus[]>("/v1/canaries", ["config"], { atMostEveryMillis: 2_000 }).data ?? [];
 
-/** Tells that a canary sets the shares of this service, or has left them as they are. */
+/** Shows a banner if the traffic split of this service is controlled by a canary, or was left by a finished canary. */
 export function CanaryNotice({ service }: { service: string }) {
   const canary = useCanaries().find(({ Service }) => Service === service);
   if (!canary) return null;
@@ -43,7 +43,7 @@ export function CanaryNotice({ service }: { service: string }) {
   );
 }
 
-/** The canary of a service: its verdict, its steps, and the way to end it. */
+/** Shows the status and steps of a service's canary, and a button to abort it. */
 export function CanaryDetails({ service }: { service: string }) {
   const status = useResource<CanaryStatus>(url`/v1/canary/status/${service}`, ["config", "traffic"]);
   return (

@@ -20,14 +20,14 @@ import { LeafSection } from "./leaf-section";
 import { RotateDialog } from "./rotate-dialog";
 import "./certificates.css";
 
-/** Answer of the actions of the CA. */
+/** Response of the CA operations, such as rotation. */
 export interface CaReport {
   ActiveRootID: string;
   Report: string;
 }
 
 function CertificatesScreen() {
-  // Agents learn of a new root soon; nothing announces it to pages.
+  // There is no change event for roots, so refresh them on leader and proxy events.
   const roots = useResource<TrustedRoots>("/v1/connect/ca/roots", ["leader", "proxies"], { atMostEveryMillis: 15_000 });
   const gateways =
     useResource<ProxyReport>("/v1/internal/ui/proxies", ["proxies"]).data?.Proxies.filter(
@@ -70,7 +70,7 @@ function CertificatesScreen() {
   );
 }
 
-/** The first parts are enough to tell roots apart. */
+/** Shortens a root id to its first four bytes, which are enough to distinguish roots. */
 const shortId = (id: string) => id.split(":").slice(0, 4).join(":");
 
 function RootTable({ roots, onChanged }: { roots: readonly TrustedRoot[]; onChanged: () => void }) {

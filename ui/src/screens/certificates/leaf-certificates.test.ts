@@ -6,7 +6,7 @@ import { leafCertificates, leafState, parseDuration, type LeafCertificate } from
 
 const HOUR = 3_600_000;
 
-test("certificates in use replace what the leader knows, and the soonest expiry comes first", () => {
+test("certificates in use override issued ones, and rows are sorted by expiry", () => {
   const issued = (Node: string, Service: string, SerialNumber: string) => ({
     Node,
     Service,
@@ -34,12 +34,12 @@ test("certificates in use replace what the leader knows, and the soonest expiry 
   );
 });
 
-test("a certificate that is not renewed in time is noticed", () => {
+test("certificate is marked late when its renewal is overdue", () => {
   const state = (hours: number) => leafState({ expiresMillis: hours * HOUR } as LeafCertificate, 72 * HOUR, 0);
   assert.deepEqual([0, 1, 32, 36, 72].map(state), ["expired", "late", "late", "valid", "valid"]);
   assert.equal(leafState({ expiresMillis: HOUR } as LeafCertificate, 0, 0), "valid", "without a known lifetime");
 });
 
-test("durations of the CA's settings", () => {
+test("CA durations are parsed, and invalid text yields 0", () => {
   assert.deepEqual(["72h", "72h0m0s", "1h30m", "soon"].map(parseDuration), [72 * HOUR, 72 * HOUR, 1.5 * HOUR, 0]);
 });

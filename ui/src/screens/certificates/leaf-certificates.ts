@@ -1,19 +1,19 @@
-/** Leaf certificates, from what proxies use and what the leader has signed. */
+/** Builds the list of leaf certificates from proxy reports and from the leader's record of issued certificates. */
 import type { ObservedProxy } from "../../data/observations";
 
-/** `GET /v1/operator/ca/leaves` */
+/** Response of `GET /v1/operator/ca/leaves`. */
 export interface IssuedLeaves {
-  /** Earlier certificates are not known to the leader. */
+  /** Start of the leader's record. Certificates issued before this time are not listed. */
   Since: string;
   Leaves: readonly { Node: string; Service: string; SerialNumber: string; ValidBefore: string; RootID: string }[];
 }
 
-/** `GET /v1/connect/ca/roots` */
+/** Response of `GET /v1/connect/ca/roots`. */
 export interface TrustedRoots {
   ActiveRootID: string;
   TrustDomain: string;
   Roots: readonly TrustedRoot[];
-  /** Earlier certificates of these services are refused. */
+  /** Revocations by service. Certificates issued before `NotIssuedBefore` are refused. */
   CutOffs?: readonly { SpiffeID: string; NotIssuedBefore: number }[];
 }
 
@@ -31,13 +31,13 @@ export interface LeafCertificate {
   service: string;
   serial: string;
   expiresMillis: number;
-  /** Empty: not known. */
+  /** Id of the issuing root, or empty if unknown. */
   rootId: string;
-  /** A proxy has reported that it uses it. */
+  /** Whether a proxy reports that it uses this certificate. */
   isUsed: boolean;
 }
 
-/** One row for each service and node, the soonest expiry first. */
+/** Returns one row per service and node, sorted by earliest expiry. */
 export function leafCertificates(
   proxies: readonly ObservedProxy[],
   issued: IssuedLeaves | undefined,
@@ -72,7 +72,7 @@ export function leafCertificates(
 
 const UNITS: Record<string, number> = { h: 3_600_000, m: 60_000, s: 1_000 };
 
-/** A duration of the CA's settings, such as `72h` or `1h30m`; 0: it cannot be read. */
+/** Parses a duration such as `72h` or `1h30m` into milliseconds. Returns 0 if the text is invalid. */
 export function parseDuration(text: string): number {
   return [...text.matchAll(/([\d.]+)(h|m|s)/g)].reduce(
     (sum, [, value, unit]) => sum + Number(value) * (UNITS[unit ?? ""] ?? 0),
@@ -80,10 +80,13 @@ export function parseDuration(text: string): number {
   );
 }
 
-/** Agents renew a certificate before half of its lifetime has passed. With less than this share left, they do not. */
+/**
+ * Renewal is overdue when less than this fraction of the lifetime remains. Agents normally renew a certificate
+ * before half of its lifetime has passed.
+ */
 const RENEWED_SHARE = 0.45;
 
-/** `expired`, `late` if it is not renewed in time, or `valid`. */
+/** Returns `expired`, `late` if the renewal is overdue, or `valid`. */
 export function leafState(
   { expiresMillis }: LeafCertificate,
   lifetimeMillis: number,

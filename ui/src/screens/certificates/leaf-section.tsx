@@ -155,7 +155,7 @@ function LeafTable({ rows, lifetime, activeRoot, onChanged }: LeafTableProps) {
   );
 }
 
-/** The time that is left, as a thread that gets shorter. */
+/** Shows the remaining lifetime of a certificate as text and as a bar. */
 function LeafLife({ row, lifetime }: { row: LeafCertificate; lifetime: number }) {
   const left = row.expiresMillis - Date.now();
   const state = leafState(row, lifetime);

@@ -7,7 +7,7 @@ import { notify } from "../../core/questions";
 import { useWrite } from "../../core/use-write";
 import type { CaReport } from "./index";
 
-/** Tests a rotation of the root first, and rotates it on confirmation. */
+/** Runs a drill (a dry run) of the root rotation, then rotates the root when the user confirms. */
 export function RotateDialog({ onClose, onRotated }: { onClose: () => void; onRotated: () => void }) {
   const drill = useWrite<CaReport>();
   const rotation = useWrite<CaReport>();
@@ -59,7 +59,7 @@ export function RotateDialog({ onClose, onRotated }: { onClose: () => void; onRo
   );
 }
 
-/** What the drill has proven. Ids are shortened, since their beginning is enough. */
+/** Shows the result of the rotation drill, with shortened ids. */
 function DrillReport({ text }: { text: string }) {
   const lines = text
     .replaceAll(/((?:[0-9a-f]{2}:){3}[0-9a-f]{2})(?::[0-9a-f]{2})+/g, "$1")

@@ -14,11 +14,11 @@ interface ChangeEntryProps {
   onRestore: () => void;
 }
 
-/** One change: time, sentence and author; opened, the record before and after. */
+/** Shows the time, summary and author of a change. When expanded, it also shows a diff of the record. */
 export function ChangeEntry({ change, isOpen, onToggle, onRestore }: ChangeEntryProps) {
   const item = useRef<HTMLLIElement>(null);
   useLayoutEffect(() => {
-    // Opened by its address: it may be far down.
+    // Scroll to an entry that was opened through the URL, because it may be far down the list.
     if (isOpen) item.current?.scrollIntoView({ block: "nearest" });
   }, []);
   return (
@@ -34,7 +34,7 @@ export function ChangeEntry({ change, isOpen, onToggle, onRestore }: ChangeEntry
   );
 }
 
-/** Changes that people make, and those of the leader, are easy to find between the others. */
+/** CSS classes for timeline markers that highlight manual changes and leader changes. */
 const KNOTS: Readonly<Record<string, string>> = {
   "config-entry": "made",
   acl: "made",
@@ -42,16 +42,19 @@ const KNOTS: Readonly<Record<string, string>> = {
   leader: "made leads",
 };
 
-/** New checks are critical until their first result. */
+/**
+ * Returns whether an existing check became critical. New checks are excluded because they are critical until their
+ * first result.
+ */
 const isCritical = ({ Kind, Before, After }: CatalogChange) =>
   Kind === "check" && Before !== null && (After as { Status?: string } | null)?.Status === "critical";
 
-/** The token's description, or the begin of its id. */
+/** Returns the token's description, or else a prefix of its accessor id. */
 const authorOf = ({ Who, AccessorID }: CatalogChange) => Who || (AccessorID && `token ${AccessorID.slice(0, 8)}`);
 
 function ChangeDetails({ change, onRestore }: { change: CatalogChange; onRestore: () => void }) {
   const [before, after] = [prettyJson(ownFields(change.Before)), prettyJson(ownFields(change.After))];
-  // Only the servers write the entry of a canary, and its fields are their notes.
+  // Canary entries hold internal state that only the servers write, so they have no diff and cannot be restored.
   const isEditable = !isOfCanary(change);
   return (
     <div class="change-details">
@@ -70,7 +73,7 @@ function ChangeDetails({ change, onRestore }: { change: CatalogChange; onRestore
   );
 }
 
-/** A link to what was changed. */
+/** Links to the changed record. */
 function ChangedRecord({ change: { Kind, Name, Node, ...change } }: { change: CatalogChange }) {
   const entry = entryOf({ Kind, Name, Node, ...change });
   if (entry?.kind === "canary") return <a href={link`services/${entry.name}/canary`}>Canary of {entry.name}</a>;

@@ -25,7 +25,7 @@ const KINDS: Readonly<Record<string, string>> = {
   acl: "access control",
   ca: "certificates",
 };
-/** Default and maximum of the API. */
+/** The API's default and maximum number of changes per request. */
 const FIRST = 100;
 const ALL = 500;
 
@@ -33,7 +33,7 @@ function ChangesScreen() {
   const [kind, setKind] = useParameter("kind");
   const [name, setName] = useParameter("name");
   const [index] = useParameter("index");
-  // What an address names may be older than the first page.
+  // Load the maximum if the URL selects a change, because it may be older than the first page.
   const [limit, setLimit] = useState(index ? ALL : FIRST);
   const path = withQuery(`/v1/internal/ui/changes?limit=${limit}`, { kind, name });
   const report = useResource<ChangeReport>(path, ["config", "services", "checks", "nodes", "leader", "acl"], {
@@ -74,7 +74,7 @@ function ChangesScreen() {
   );
 }
 
-/** What is before the last row. */
+/** Returns the note below the last row, which states whether older changes exist. */
 function endText(rows: number, knownAfter: number, isFiltered: boolean): string {
   if (rows >= ALL) return `These are the latest ${ALL}. Choose a kind to see older ones.`;
   const none = isFiltered ? "No matching changes" : "No changes";
@@ -83,7 +83,7 @@ function endText(rows: number, knownAfter: number, isFiltered: boolean): string 
   return rows === 0 ? `${none} yet.` : "There are no older changes.";
 }
 
-/** Changes by day, newest first. New ones wait while the pointer or the focus is on the list. */
+/** Shows changes grouped by day, newest first. New changes are held back while the list is hovered or focused. */
 function Timeline({ changes: latest }: { changes: readonly CatalogChange[] }) {
   const [index, setIndex] = useParameter("index");
   const [restored, setRestored] = useState<CatalogChange>();

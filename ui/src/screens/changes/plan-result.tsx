@@ -5,7 +5,7 @@ interface PlannedRoute {
   Shares: readonly { Percent: number; Service: string; Subset: string }[];
 }
 
-/** Answer of a dry run: what would change for services and their callers. */
+/** Response of a dry run, which describes the effect of a write on services and their callers. */
 export interface ConfigPlan {
   Warnings: readonly string[];
   Routes: readonly {
@@ -25,7 +25,7 @@ export interface ConfigPlan {
 
 const WORDS: Readonly<Record<string, string>> = { allow: "allowed", deny: "refused" };
 
-/** What a write would change, in sentences. */
+/** Shows the effects of a planned write as a list of sentences. */
 export function PlanResult({ plan: { Warnings, Routes, Decisions } }: { plan: ConfigPlan }) {
   if (Warnings.length + Routes.length + Decisions.length === 0)
     return <p class="soft">No routes or intention decisions would change.</p>;

@@ -1,13 +1,13 @@
-/** Changed records as JSON to compare, and what is needed to restore a config entry. */
+/** Helpers for comparing changed records as JSON and for restoring config entries. */
 import type { MissingRight } from "../../core/api-error";
 import type { CatalogChange } from "../../data/observations";
 
 export type JsonRecord = Readonly<Record<string, unknown>>;
 
-/** Made by the servers: they differ with each change, and are no part of an entry. */
+/** Fields that the servers generate. They are not part of an entry's content. */
 const MADE_BY_SERVERS = new Set(["CreateIndex", "ModifyIndex", "Hash", "Precedence"]);
 
-/** The record without what the servers add; `undefined`: there is none. */
+/** Returns the record without server-generated fields, or `undefined` if there is no record. */
 export function ownFields(record: unknown): JsonRecord | undefined {
   if (typeof record !== "object" || record === null) return undefined;
   const clean = (value: unknown): unknown => {
@@ -25,22 +25,25 @@ export interface EntryName {
   name: string;
 }
 
-/** Some kinds have one entry alone, with a fixed name. */
+/** Returns the display title of an entry. The name is omitted if it equals the kind, as for `mesh`. */
 export const entryTitle = ({ kind, name }: EntryName) => (kind === name ? kind : `${kind} ${name}`);
 
-/** Kind and name of a changed config entry. */
+/** Returns the kind and name of the changed config entry, or `undefined` for other changes. */
 export function entryOf(change: CatalogChange): EntryName | undefined {
   const [kind = "", ...name] = change.Name.split("/");
   return change.Kind === "config-entry" ? { kind, name: name.join("/") } : undefined;
 }
 
-/** The permission that is needed to write an entry. */
+/** Returns the permission required to write an entry. */
 export function writeRight({ kind, name }: EntryName): MissingRight {
   if (kind === "service-intentions") return { right: "intention:write", name };
   return kind.startsWith("service-") ? { right: "service:write", name } : { right: "mesh:write", name: "" };
 }
 
-/** Changes with the same index were made together: `48`, `48.1`, …; links with the index alone open the first. */
+/**
+ * Returns a unique key for each change. Changes that share an index get the keys `48`, `48.1` and so on, so a link
+ * with only the index opens the first of them.
+ */
 export function changeKeys(changes: readonly CatalogChange[]): string[] {
   const seen = new Map<number, number>();
   return changes.map(({ Index }) => {

@@ -23,7 +23,10 @@ interface RestoreDialogProps {
   onClose: () => void;
 }
 
-/** Returns a config entry to the version before a change: shows the difference to today's, and what would follow from it. */
+/**
+ * Restores a config entry to its version before a change. Shows a diff against the current version and the effects
+ * of restoring.
+ */
 export function RestoreDialog({ change, entry, onClose }: RestoreDialogProps) {
   const { kind, name } = entry;
   const path = url`/v1/config/${kind}/${name}`;
@@ -52,7 +55,7 @@ export function RestoreDialog({ change, entry, onClose }: RestoreDialogProps) {
 interface RestoreFormProps {
   path: string;
   entry: EntryName;
-  /** `undefined`: the entry does not exist. */
+  /** The stored entry, or `undefined` if it does not exist. */
   current: JsonRecord | undefined;
   wanted: JsonRecord | undefined;
   onLook: () => void;
@@ -122,7 +125,7 @@ function RestoreForm({ path, entry, current, wanted, onLook, onClose }: RestoreF
   );
 }
 
-/** The result of a dry run; `undefined`: not yet there. */
+/** Performs a dry run of the restore. Returns `undefined` until the result arrives. */
 function usePlan(path: string, wanted: JsonRecord | undefined, isNeeded: boolean): ApiResult<ConfigPlan> | undefined {
   const [plan, setPlan] = useState<ApiResult<ConfigPlan>>();
   useEffect(() => {

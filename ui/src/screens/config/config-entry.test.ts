@@ -5,7 +5,7 @@ import { addressProblem, entrySummary, entryText, isPartOf, problemsByEntry, typ
 
 const entry = (Kind: string, Name: string, fields: object = {}): ConfigEntry => ({ Kind, Name, ...fields });
 
-test("the text has no computed fields, but metadata of the same names", () => {
+test("entry text omits computed fields but keeps Meta keys with the same names", () => {
   const Sources = [{ Name: "web", Action: "allow", Precedence: 9, Type: "consul" }];
   const stored = entry("service-intentions", "db", {
     CreateIndex: 4,
@@ -22,7 +22,7 @@ test("the text has no computed fields, but metadata of the same names", () => {
   });
 });
 
-test("warnings in one header belong to their entries", () => {
+test("warnings in a combined header are assigned to their entries", () => {
   const entries = [entry("service-defaults", "web"), entry("service-defaults", "web-api"), entry("mesh", "mesh")];
   const header =
     "service-defaults web-api: Expose has no effect: no client, without a certificate, may call, service-defaults web: A has no effect: b, mesh mesh has no effect: c, and 3 more";
@@ -34,7 +34,7 @@ test("warnings in one header belong to their entries", () => {
   assert.equal(problemsByEntry("", entries).size, 0);
 });
 
-test("a text with another kind or name is not saved by accident", () => {
+test("text with a different kind or name is rejected", () => {
   const problem = (text: string) => addressProblem(text, "service-defaults", "web") !== undefined;
   assert.equal(problem('{"Kind": "service-defaults", "Name": "web"}'), false);
   assert.equal(problem('{"kind": "service-defaults", "name": "web"}'), false);
@@ -43,14 +43,14 @@ test("a text with another kind or name is not saved by accident", () => {
   assert.equal(problem('{"Kind": '), false);
 });
 
-test("defaults that the servers add do not hide that a text was saved", () => {
+test("saved text matches the stored entry when the servers add defaults", () => {
   const stored = { Name: "web", Protocol: "http", Expose: {}, Routes: [{ Match: { HTTP: {} } }] };
   assert.ok(isPartOf({ Name: "web", Routes: [{ Match: { HTTP: {} } }] }, stored));
   assert.ok(!isPartOf({ Name: "web", Protocol: "tcp" }, stored));
   assert.ok(!isPartOf({ Routes: [{}, {}] }, stored));
 });
 
-test("summaries name what an entry sets", () => {
+test("summary shows the main settings of an entry", () => {
   const summary = (fields: object) => entrySummary(entry("any", "db", fields));
   assert.equal(summary({ Splits: [{ Weight: 90 }, { Weight: 10, ServiceSubset: "v2" }] }), "90 % db, 10 % v2");
   assert.equal(summary({ Routes: [{ Match: { HTTP: { PathPrefix: "/a" } } }, {}] }), "/a, others");

@@ -1,4 +1,4 @@
-/** Config entries: their kinds, their text, and what is wrong with them. */
+/** Config entries: their kinds, JSON text, summaries and warnings. */
 import { namespaceOf } from "../../core/namespace";
 import { DEFAULT_NAMESPACE, keyIn, nameMembers, withoutKeys } from "../../core/service-name";
 
@@ -12,19 +12,19 @@ export interface ConfigEntry {
 }
 
 export interface EntryKind {
-  /** What its entries configure; missing where the proxies do not apply them yet. */
+  /** Description of what this kind configures. Absent for kinds that have no description in the UI. */
   does?: string;
-  /** Resource whose `write` permission changes them. */
+  /** ACL resource whose `write` permission is required to change entries of this kind. */
   resource: "service" | "intention" | "mesh";
-  /** The only possible name. */
+  /** The required name, for kinds that have a single entry. */
   fixedName?: string;
-  /** Fields of a new entry. */
+  /** Initial fields of a new entry. */
   example?: object;
 }
 
 const other: EntryKind = { resource: "mesh" };
 
-/** In the order in which a service needs them. */
+/** All entry kinds, in the order in which a service typically needs them. */
 export const ENTRY_KINDS: Readonly<Record<string, EntryKind>> = {
   "service-defaults": {
     does: "Protocol, timeouts and limits of a service",
@@ -70,7 +70,7 @@ export const ENTRY_KINDS: Readonly<Record<string, EntryKind>> = {
   "acme-certificate": other,
 };
 
-/** The entry as a user writes it: without the fields that the servers compute. */
+/** Returns the entry without the fields that the servers compute. */
 export function withoutComputed(entry: ConfigEntry): ConfigEntry {
   const { Kind, Name, ...fields } = entry;
   const rest = Object.entries(fields).filter(([name]) => !["CreateIndex", "ModifyIndex", "Hash"].includes(name));
@@ -93,7 +93,7 @@ export function exampleText(kind: string, name: string): string {
   return JSON.stringify({ Kind: kind, ...named, ...ENTRY_KINDS[kind]?.example }, null, 2);
 }
 
-/** Fields that the summaries read; the agent has checked them. */
+/** Fields used by `entrySummary`. The agent has already validated them. */
 interface SummarizedFields {
   Protocol?: string;
   Config?: { protocol?: string } | null;
@@ -106,7 +106,7 @@ interface SummarizedFields {
   Sources?: readonly { Name: string }[] | null;
 }
 
-/** The most important content of an entry in a few words, such as `80 % v1, 20 % v2`. */
+/** Returns a short summary of an entry, such as `80 % v1, 20 % v2`. */
 export function entrySummary(entry: ConfigEntry): string {
   const { Protocol, Config, Splits, Subsets, Redirect, Routes, Sources } = entry as SummarizedFields;
   if (Splits)
@@ -123,7 +123,10 @@ export function entrySummary(entry: ConfigEntry): string {
   return Protocol ?? Config?.protocol ?? "";
 }
 
-/** Why a text cannot be saved at the address of an entry; `undefined`: it can, or it is no JSON yet. */
+/**
+ * Returns an error message if the kind or name in `text` differs from the entry being edited. Returns `undefined`
+ * if they match or if `text` is not valid JSON.
+ */
 export function addressProblem(text: string, kind: string, name: string): string | undefined {
   let entry: Partial<ConfigEntry> | null;
   try {
@@ -131,7 +134,7 @@ export function addressProblem(text: string, kind: string, name: string): string
   } catch {
     return undefined;
   }
-  // Field names may be written in other ways; the agent reads them all.
+  // Match field names case-insensitively, as the agent does.
   const field = (wanted: string) => Object.entries(entry ?? {}).find(([key]) => key.toLowerCase() === wanted)?.[1];
   const [writtenKind = kind, writtenName = name] = [field("kind"), field("name")];
   if (writtenKind === kind && typeof writtenName === "string" && keyIn(field("namespace"), writtenName) === name)
@@ -139,7 +142,7 @@ export function addressProblem(text: string, kind: string, name: string): string
   return `This page saves ${kind} ${name} only. Create an entry with the other kind or name instead.`;
 }
 
-/** Warnings of a list of entries, which one header contains, by `kind/name`. */
+/** Splits the warnings header of a list response into the warnings of each entry, keyed by `kind/name`. */
 export function problemsByEntry(warnings: string, entries: readonly ConfigEntry[]): Map<string, string[]> {
   const problems = new Map<string, string[]>();
   const kinds = [...new Set(entries.map((entry) => entry.Kind))].join("|");
@@ -154,13 +157,16 @@ export function problemsByEntry(warnings: string, entries: readonly ConfigEntry[
   return problems;
 }
 
-/** A warning without the entry that it is about: `Expose has no effect: …`. */
+/** Removes the leading entry name from a warning, leaving text such as `Expose has no effect: …`. */
 export function problemText(warning: string, subject: string): string {
   const text = warning.startsWith(subject) ? warning.slice(subject.length).replace(/^:? /, "") : warning;
   return text.charAt(0).toUpperCase() + text.slice(1);
 }
 
-/** Whether a value contains everything that a part of it has; the servers add defaults to what was written. */
+/**
+ * Returns whether `whole` recursively contains every value in `part`. Equality would be too strict, because the
+ * servers add defaults to a saved entry.
+ */
 export function isPartOf(part: unknown, whole: unknown): boolean {
   if (typeof part !== "object" || part === null) return part === whole;
   if (typeof whole !== "object" || whole === null) return false;

@@ -1,4 +1,4 @@
-/** Dry runs: what a write would change, without writing. */
+/** Dry runs of config writes, which report the effects of a write without applying it. */
 import { useEffect, useState } from "preact/hooks";
 
 import type { ApiError } from "../../core/api-error";
@@ -8,23 +8,23 @@ export interface RouteShare {
   Percent: number;
   Service: string;
   Subset: string;
-  /** Each as `node/id`. */
+  /** Instances in the form `node/id`. */
   Instances: readonly string[];
   Failover: readonly string[];
 }
 
 export interface ChainRoute {
-  /** Such as `all requests`. */
+  /** Description of the matched requests, such as `all requests`. */
   Matches: string;
-  /** 0: none. */
+  /** Request timeout, or 0 for no timeout. */
   TimeoutMillis: number;
   Shares: readonly RouteShare[];
 }
 
-/** `permissions`: each request is decided by itself. */
+/** The decision for a call. `permissions` means that each request is evaluated individually. */
 export type CallDecision = "allow" | "deny" | "permissions";
 
-/** Answer of a write with `dry-run`. */
+/** Response of a write with the `dry-run` parameter. */
 export interface ConfigPlan {
   Warnings: readonly string[];
   Routes: readonly {
@@ -33,7 +33,7 @@ export interface ConfigPlan {
     Before: readonly ChainRoute[];
     After: readonly ChainRoute[];
   }[];
-  /** `RequestsPerMinute`: in the last 15 minutes. */
+  /** Calls whose decision would change. `RequestsPerMinute` is the average over the last 15 minutes. */
   Decisions: readonly {
     Source: string;
     Destination: string;
@@ -45,18 +45,18 @@ export interface ConfigPlan {
 
 export interface PlannedChange {
   plan?: ConfigPlan;
-  /** Why the agent would refuse the write. */
+  /** The error that the dry run returned. */
   error?: ApiError;
-  /** The answer is about an earlier text. */
+  /** Whether the result belongs to an earlier version of the text. */
   isOutdated: boolean;
-  /** The user has seen the effect, or the agent cannot show it now. */
+  /** Whether saving is allowed. True if the dry run of the current text succeeded or the agent is unavailable. */
   maySave: boolean;
 }
 
-/** Pause after the last change of the text. */
+/** Debounce delay after the last edit. */
 const QUIET_MILLIS = 400;
 const RETRY_MILLIS = 5_000;
-/** Longer texts are refused. */
+/** Maximum request size. No dry run is sent for longer texts. */
 const BODY_CHARS_MAX = 512 * 1024;
 
 interface PlanAnswer extends Pick<PlannedChange, "plan" | "error"> {
@@ -64,8 +64,9 @@ interface PlanAnswer extends Pick<PlannedChange, "plan" | "error"> {
 }
 
 /**
- * What `method path body` would change. A change of the body is sent after a pause, and one request runs at a time. Without a
- * path, nothing is sent. `index`: of the stored entry; another one needs a new plan.
+ * Performs a dry run of the given request. Changes to `body` are debounced, and only one request runs at a time.
+ * Nothing is sent without a `path`. `index` is the modify index of the stored entry, and a new value triggers a new
+ * dry run.
  */
 export function usePlan(
   method: "PUT" | "DELETE",
@@ -83,7 +84,7 @@ export function usePlan(
     const run = async () => {
       setBusy(true);
       const result = await planWrite<ConfigPlan>(method, path, { body, timeoutMillis: 20_000 });
-      // Nothing was to be written, so a lost answer leaves nothing open.
+      // A dry run writes nothing, so a lost response only means that the agent is unreachable.
       if (!result.ok && result.error.kind === "unknown-outcome") result.error.kind = "unreachable";
       setAnswer({ request, ...(result.ok ? { plan: result.data } : { error: result.error }) });
       setBusy(false);

@@ -9,16 +9,16 @@ import { PlanView } from "./plan-view";
 import { useEntryWrite } from "./use-entry-write";
 
 interface DeleteDialogProps {
-  /** What is deleted, such as `service-router web`. */
+  /** Name of the item to delete, such as `service-router web`. */
   subject: string;
   entry: ConfigEntry;
-  /** What remains of the entry, if only a part of it is deleted. */
+  /** The entry to save instead, if only a part of it is deleted. */
   remaining?: ConfigEntry;
   onClose: () => void;
   onDeleted: () => void;
 }
 
-/** Shows what changes without an entry, and deletes it. */
+/** Shows the effects of deleting an entry, and deletes it on confirmation. */
 export function DeleteDialog({ subject, entry, remaining, onClose, onDeleted }: DeleteDialogProps) {
   const index = entry.ModifyIndex ?? 0;
   const body = remaining && entryText(remaining);

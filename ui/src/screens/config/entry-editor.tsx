@@ -20,7 +20,7 @@ import { TwoVersions } from "./two-versions";
 import { useDeparture } from "./use-departure";
 import { useEntryWrite } from "./use-entry-write";
 
-/** A stored text; `index` 0: there is no entry. */
+/** A stored version of an entry. `index` is 0 if the entry does not exist. */
 interface EntryVersion {
   text: string;
   index: number;
@@ -28,15 +28,18 @@ interface EntryVersion {
 
 interface EntryDraft {
   text: string;
-  /** The stored version when the editing began. */
+  /** The stored version at the time editing began. */
   begun: EntryVersion;
-  /** It is stored, but was not read again yet. */
+  /** Whether the draft has been saved but the entry has not been reloaded yet. */
   isSaved?: boolean;
 }
 
 const MISSING: EntryVersion = { text: "", index: 0 };
 
-/** Edits one entry as JSON, or creates it. What the user has typed stays, whatever happens to the entry or to the agent. */
+/**
+ * Edits or creates an entry as JSON. The user's draft is kept even if the entry changes or the agent becomes
+ * unreachable.
+ */
 export function EntryEditor({ kind, name }: { kind: string; name: string }) {
   const path = url`/v1/config/${kind}/${name}`;
   const stored = useResource<ConfigEntry>(path, ["config"]);
@@ -51,7 +54,7 @@ export function EntryEditor({ kind, name }: { kind: string; name: string }) {
   const version = current ?? draft?.begun;
   if (!version) return <LoadedData of={stored}>{() => null}</LoadedData>;
   return (
-    // The editor stays when the entry, or the permission to read it, is gone.
+    // Keep the editor open if the entry is deleted or the token loses read permission.
     <LoadedData of={{ ...stored, data: version, error: isMissing ? undefined : stored.error }}>
       {() => (
         <OpenEditor
@@ -107,7 +110,7 @@ function OpenEditor({ kind, name, entry, current, draft, setDraft, reload }: Ope
     finish();
     notify(`Saved. ${settledText(settled)}`);
   };
-  /** Finds out what became of a write whose answer was lost. */
+  /** Checks whether a write was applied after its response was lost. */
   const look = async () => {
     const found = await read<ConfigEntry>(url`/v1/config/${kind}/${name}`);
     if (!found.ok && found.error.kind !== "not-found") {

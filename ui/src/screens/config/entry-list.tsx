@@ -18,11 +18,11 @@ interface EntryRow {
   key: string;
   entry: ConfigEntry;
   problems: readonly string[];
-  /** The latest one that the servers remember. */
+  /** The latest change to this entry in the servers' history. */
   change: CatalogChange | undefined;
 }
 
-/** All entries, or those of one kind; those with problems first. */
+/** Lists all entries, or the entries of one kind. Entries with problems come first. */
 export function EntryListScreen({ parameters: { kind = "" } }: ScreenProps) {
   const entries = useResource<ConfigEntry[]>(url`/v1/config/${kind}`, ["config"]);
   const changes = useResource<ChangeReport>("/v1/internal/ui/changes?kind=config-entry&limit=500", ["config"]);
@@ -64,7 +64,7 @@ export function EntryListScreen({ parameters: { kind = "" } }: ScreenProps) {
 
 function rowsOf(entries: readonly ConfigEntry[], warnings: string, changes: readonly CatalogChange[]): EntryRow[] {
   const problems = problemsByEntry(warnings, entries);
-  // The newest change is the first one.
+  // `changes` is sorted newest first. Reverse it so that the newest change of each entry wins.
   const latest = new Map([...changes].reverse().map((change) => [change.Name.toLowerCase(), change]));
   const rows = entries.map((entry): EntryRow => {
     const key = `${entry.Kind}/${entry.Name}`;

@@ -6,7 +6,7 @@ import { useResource } from "../../core/resource";
 import { link, navigate, useParameter } from "../../core/router";
 import { ENTRY_KINDS } from "./config-entry";
 
-/** Chooses kind and name; the editor of this address then creates the entry. */
+/** Prompts for a kind and name, then opens the editor that creates the entry. */
 export function NewEntryScreen() {
   const [kind, setKind] = useParameter("kind", "service-defaults");
   const [typed, setTyped] = useState("");

@@ -7,13 +7,13 @@ import { problemText } from "./config-entry";
 
 interface PlanViewProps {
   planned: PlannedChange;
-  /** Such as `service-defaults web`; left out where a warning begins with it. */
+  /** Entry name, such as `service-defaults web`. It is stripped from the start of warnings. */
   subject: string;
-  /** The text is what is stored. */
+  /** Whether the text equals the stored entry. */
   isUnchanged?: boolean;
 }
 
-/** Which routes and calls a change affects, or why the agent would refuse it. */
+/** Shows the routes and calls that a change affects, or the reason why the agent would reject it. */
 export function PlanView({ planned: { plan, error, isOutdated }, subject, isUnchanged }: PlanViewProps) {
   if (error)
     return error.reason.startsWith("config.") ? (
@@ -69,7 +69,7 @@ const DECISIONS: Record<CallDecision, string> = {
   deny: "refused",
   permissions: "depends on the request",
 };
-/** The others are summed up. */
+/** Maximum number of decisions to list. The rest are shown as a count. */
 const DECISIONS_MAX = 12;
 
 function DecisionList({ decisions }: { decisions: ConfigPlan["Decisions"] }) {
@@ -94,7 +94,7 @@ function DecisionList({ decisions }: { decisions: ConfigPlan["Decisions"] }) {
   );
 }
 
-/** Routes as lines, so that two versions can be compared. */
+/** Formats routes as lines of text so that two versions can be diffed. */
 export function routeText(routes: readonly ChainRoute[]): string {
   const lines = routes.flatMap(({ Matches, TimeoutMillis, Shares }) => [
     Matches + (TimeoutMillis > 0 ? `, timeout ${duration(TimeoutMillis)}` : ""),

@@ -11,7 +11,7 @@ import { ENTRY_KINDS, entryText, type ConfigEntry } from "./config-entry";
 import type { ChainRoute, RouteShare } from "./config-plan";
 import { ProblemList } from "./plan-view";
 
-/** Answer of `/v1/internal/ui/chain/NAME`. */
+/** Response of `/v1/internal/ui/chain/NAME`. */
 interface DiscoveryChain {
   Service: string;
   Protocol: string;
@@ -19,10 +19,10 @@ interface DiscoveryChain {
   Problems: readonly { Reason: string; Detail: string }[];
 }
 
-/** In the order in which a request passes them. */
+/** Entry kinds in the order in which they apply to a request. */
 const KINDS = ["service-router", "service-splitter", "service-resolver"];
 
-/** Everything that decides where the requests for a service go. */
+/** Shows the routes of a service and the config entries that define them. */
 export function RoutingScreen({ parameters: { name = "" } }: ScreenProps) {
   const chain = useResource<DiscoveryChain>(url`/v1/internal/ui/chain/${name}`, ["config", "services", "checks"], {
     atMostEveryMillis: 2_000,
@@ -57,7 +57,7 @@ export function RoutingScreen({ parameters: { name = "" } }: ScreenProps) {
   );
 }
 
-/** The routes in the order in which they are compared with a request: the first match counts. */
+/** Lists routes in evaluation order. The first matching route applies. */
 export function RouteList({ routes }: { routes: readonly ChainRoute[] }) {
   return (
     <ol class="config-routes">

@@ -1,7 +1,7 @@
 import { Difference } from "../../components/code";
 
 interface TwoVersionsProps {
-  /** What has happened. */
+  /** Heading that describes the conflict. */
   title: string;
   stored: string;
   own: string;
@@ -9,7 +9,7 @@ interface TwoVersionsProps {
   onDiscard: () => void;
 }
 
-/** A lost race: what is stored now, and what the user has written. */
+/** Shows a write conflict as a diff between the stored version and the user's version. */
 export function TwoVersions({ title, stored, own, onKeep, onDiscard }: TwoVersionsProps) {
   return (
     <div role="alert" class="config-plan">

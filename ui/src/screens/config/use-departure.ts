@@ -2,7 +2,10 @@ import { useEffect, useState } from "preact/hooks";
 
 import { navigate } from "../../core/router";
 
-/** Shows another address after a write: only when the editor is drawn again, its text no longer counts as unsaved. */
+/**
+ * Returns a function that navigates after a write. Navigation is deferred until after the next render, when the
+ * editor's text no longer counts as unsaved.
+ */
 export function useDeparture(): (href: string) => void {
   const [href, setHref] = useState<string>();
   useEffect(() => {

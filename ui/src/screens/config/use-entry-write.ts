@@ -7,7 +7,7 @@ import type { SettledWrite } from "../../data/settled-write";
 import type { ConfigEntry } from "./config-entry";
 
 export interface EntryWrite {
-  /** Saves an entry (JSON) if it still has this index, 0 for a new one, and waits for the proxies. */
+  /** Saves an entry's JSON with check-and-set, then waits for the proxies to apply it. `index` is 0 for a new entry. */
   save: (body: string, index: number) => Promise<EntryWriteResult>;
   remove: (entry: ConfigEntry) => Promise<EntryWriteResult>;
   isBusy: boolean;
@@ -15,7 +15,7 @@ export interface EntryWrite {
   clear: () => void;
 }
 
-/** `settled` is missing if nothing was written, or perhaps. `error`: why. */
+/** Result of a write. If the write failed or its outcome is unknown, `error` is set instead of `settled`. */
 export interface EntryWriteResult {
   settled?: SettledWrite<boolean>;
   error?: ApiError;
@@ -28,7 +28,7 @@ const LOST_RACE: ApiError = {
   text: "Nothing was saved. Compare the two versions.",
 };
 
-/** Writes of config entries. A lost race is an error of the kind `conflict`. */
+/** Saves and deletes config entries. A failed check-and-set is reported as a `conflict` error. */
 export function useEntryWrite(): EntryWrite {
   const write = useWrite<SettledWrite<boolean>>();
   const [isLate, setLate] = useState(false);
@@ -36,7 +36,7 @@ export function useEntryWrite(): EntryWrite {
     setLate(false);
     const result = await write.run(method, `${path}?wait-for-proxies=10s`, { cas, body });
     if (!result.ok) return { error: result.error.kind === "conflict" ? LOST_RACE : result.error };
-    // A write that waits has the usual answer inside its own.
+    // With `wait-for-proxies`, the usual boolean response is wrapped in the `Result` field.
     if (result.data.Result) return { settled: result.data };
     setLate(true);
     return { error: LOST_RACE };

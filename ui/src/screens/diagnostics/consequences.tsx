@@ -4,7 +4,10 @@ import { count, names, sentence } from "../../core/format";
 import { reporters, type GroupedFinding } from "../../data/findings";
 import { subjectHref } from "../../data/use-findings";
 
-/** Findings that follow from a cause. They have no remedies here, because fixing the cause ends them. Those beyond `max` are behind a button. */
+/**
+ * Lists the findings that result from a root cause. Their remedies are omitted because fixing the cause resolves
+ * them. Findings beyond `max` are hidden until the user expands the list.
+ */
 export function Consequences({ findings, max = Infinity }: { findings: readonly GroupedFinding[]; max?: number }) {
   const [isOpen, setOpen] = useState(false);
   if (findings.length === 0) return null;

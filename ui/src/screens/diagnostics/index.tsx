@@ -50,7 +50,10 @@ function DiagnosticsScreen() {
   );
 }
 
-/** A filter that matches a consequence shows it with its cause. */
+/**
+ * Returns the searchable text of a finding. It includes the consequences, so a filter that matches a consequence
+ * also shows the cause.
+ */
 const searchText = ({ ID, Group, Detail, nodes, consequences }: GroupedFinding): string =>
   [ID, Group, Detail, ...nodes, ...consequences.map(searchText)].join(" ");
 

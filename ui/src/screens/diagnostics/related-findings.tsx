@@ -6,7 +6,10 @@ import { useFindings } from "../../data/use-findings";
 import { Consequences } from "./consequences";
 import { RemedyText } from "./remedy";
 
-/** The findings about one call or service. A consequence is shown under its cause, whose remedy is the one that helps. */
+/**
+ * Shows the findings about one call or service. A consequence is shown under its cause, together with the remedy
+ * for the cause.
+ */
 export function RelatedFindings({ matches }: { matches: (finding: GroupedFinding) => boolean }) {
   const { report, findings } = useFindings();
   const causes = findings.filter((cause) => matches(cause) || cause.consequences.some(matches));

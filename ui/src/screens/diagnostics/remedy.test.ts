@@ -3,7 +3,7 @@ import test from "node:test";
 
 import { remedyCommands } from "./remedy";
 
-test("commands are found within the sentence of a remedy", () => {
+test("commands are extracted from the text of a remedy", () => {
   const cases: Record<string, string[]> = {
     "run weft ca drill, then weft ca rotate; connections are not interrupted": ["weft ca drill", "weft ca rotate"],
     "find the reason with weft ca status and weft monitor (ca.csr.* and leaf.*)": ["weft ca status", "weft monitor"],

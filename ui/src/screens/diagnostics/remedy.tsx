@@ -1,21 +1,24 @@
 import { CopyButton } from "../../components/code";
 import { hasPlaceholder } from "../../core/placeholders";
 
-/** Words after which a sentence goes on. */
+/** Words that mark the end of a command within a sentence. */
 const PROSE =
   "and|or|to|on|if|in|for|it|itself|does|shows?|names|lists|finds|frees|describes|creates|makes|has|removes|again|with|then|when|there|as|is|prints|reports|says|sends|replaces|once|#";
-/** A command with its arguments, as the remedies of `weft check` have them. */
+/** Matches a command and its arguments in a remedy from `weft check`. */
 const COMMAND = new RegExp(
   `\\b(?:weft|curl|journalctl|systemctl|top|du|ss|chronyc)(?: (?!(?:${PROSE})(?![\\w/-]))(?:[\\w=-]*'[^']*'|[^\\s,;()]*[^\\s,;:.()]))+`,
   "g",
 );
 
-/** The commands within a sentence. */
+/** Returns the commands contained in a sentence. */
 export function remedyCommands(text: string): string[] {
   return text.match(COMMAND) ?? [];
 }
 
-/** A remedy with its commands. Without placeholders, a button copies the first one: later ones may be a last resort, such as `force-leave`. */
+/**
+ * Shows a remedy with its commands formatted as code. If no command has a placeholder, a button copies the first
+ * command. Later commands are not copied because they may be a last resort, such as `force-leave`.
+ */
 export function RemedyText({ text: remedy }: { text: string }) {
   const text = remedy.replace(/ +# (.*)$/, " ($1)");
   const commands = remedyCommands(text);

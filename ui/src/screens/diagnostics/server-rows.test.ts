@@ -20,7 +20,7 @@ const state = (...servers: ServerState[]) =>
 const leader = server("s2", { Status: "leader" });
 const failed = server("s3", { Healthy: false, NodeStatus: "failed", LastIndex: 40 });
 
-test("the leader comes first, and healthy voters could lead", () => {
+test("leader is listed first, and only healthy voters are leader candidates", () => {
   const rows = serverRows(state(server("s1"), leader, failed), [{ Name: "s1", Tags: { build: "1.22.0:weft-0.1.0" } }]);
   assert.deepEqual(
     rows.map((row) => [row.server.Name, row.isCandidate, row.entriesBehind, row.version]),
@@ -32,7 +32,7 @@ test("the leader comes first, and healthy voters could lead", () => {
   );
 });
 
-test("how many servers may fail", () => {
+test("failure tolerance depends on the number of healthy voters", () => {
   const verdict = (...servers: ServerState[]) => tolerance(state(...servers));
   assert.equal(verdict(server("s1"), leader, server("s3")).text, "One server can fail without an outage.");
   assert.deepEqual(verdict(server("s1"), leader, failed), {

@@ -1,19 +1,19 @@
-/** Servers with their roles, and what the cluster bears. */
+/** Computes the roles of the servers and the failure tolerance of the cluster. */
 import { names } from "../../core/format";
 import type { AutopilotState, ServerState } from "../../data/catalog";
 
 export interface ServerRow {
   server: ServerState;
-  /** Such as `leads`. */
+  /** Role label, such as `leads`. */
   role: string;
-  /** Entries of the log that the leader has and this server lacks. */
+  /** Number of Raft log entries by which this server lags behind the leader. */
   entriesBehind: number;
-  /** It could lead. */
+  /** Whether leadership can be transferred to this server. */
   isCandidate: boolean;
   version: string;
 }
 
-/** `GET /v1/agent/members` */
+/** An element of the response of `GET /v1/agent/members`. */
 export interface ClusterMember {
   Name: string;
   Tags: Readonly<Record<string, string>>;
@@ -21,7 +21,7 @@ export interface ClusterMember {
 
 const ROLES: Record<string, string> = { leader: "leads", voter: "votes", "non-voter": "has no vote yet" };
 
-/** The leader first, then by name. */
+/** Returns one row per server, with the leader first and the rest sorted by name. */
 export function serverRows({ Servers }: AutopilotState, members: readonly ClusterMember[] = []): ServerRow[] {
   const servers = Object.values(Servers);
   const newest = Math.max(0, ...servers.map((server) => server.LastIndex));
@@ -31,7 +31,8 @@ export function serverRows({ Servers }: AutopilotState, members: readonly Cluste
     role: ROLES[server.Status] ?? server.Status,
     entriesBehind: newest - server.LastIndex,
     isCandidate: hasLeader && !isUnhealthy(server) && server.Status === "voter",
-    // The servers' own version is that of the Consul that they are compatible with.
+    // Take the weft version from the build tag, because servers report the compatible Consul version as their
+    // version.
     version: /weft-([\w.-]+)/.exec(members.find((member) => member.Name === server.Name)?.Tags.build ?? "")?.[1] ?? "",
   }));
   return rows.sort(
@@ -41,12 +42,15 @@ export function serverRows({ Servers }: AutopilotState, members: readonly Cluste
   );
 }
 
-/** Whether a server's state has a beginning. */
+/** Returns whether autopilot has evaluated a server, based on its `StableSince` timestamp. */
 export function isJudged(since: string | undefined): since is string {
   return since !== undefined && Date.parse(since) > 0;
 }
 
-/** A new leader has not judged the servers in its first second: all of them are "unhealthy" since 1970. */
+/**
+ * Returns whether a server is known to be unhealthy. During its first second, a new leader reports all servers as
+ * unhealthy since 1970 because it has not evaluated them yet.
+ */
 export function isUnhealthy({ Healthy, NodeStatus, StableSince }: ServerState): boolean {
   return !Healthy && (NodeStatus !== "alive" || isJudged(StableSince));
 }
@@ -63,7 +67,7 @@ export function failureTolerance(servers: readonly ServerState[]): number {
   return Math.max(0, healthy - Math.floor(voters.length / 2) - 1);
 }
 
-/** How many servers may fail, in a sentence. */
+/** Describes how many servers can fail without an outage. */
 export function tolerance({ Servers }: AutopilotState): ToleranceVerdict {
   const servers = Object.values(Servers);
   const spare = failureTolerance(servers);

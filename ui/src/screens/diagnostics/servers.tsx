@@ -12,9 +12,9 @@ import { useWrite } from "../../core/use-write";
 import type { AutopilotState } from "../../data/catalog";
 import { isJudged, isUnhealthy, serverRows, tolerance, type ClusterMember, type ServerRow } from "./server-rows";
 
-/** The servers: which one leads, how healthy they are, and how many of them may fail. */
+/** Shows the servers, their roles and health, and the failure tolerance of the cluster. */
 export function ServersScreen() {
-  // Nothing announces that a server has become slow, so the page also follows the reports of the agents.
+  // There is no event for a server that becomes slow, so also refresh on the agents' diagnostics reports.
   const autopilot = useResource<AutopilotState>(
     "/v1/operator/autopilot/state",
     ["leader", "nodes", "checks", "diagnostics"],

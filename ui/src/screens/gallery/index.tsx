@@ -21,7 +21,7 @@ const AFTER = BEFORE.replace("100", "80").replace('v1" }', 'v1" },\n    { "Weigh
 const DENIED =
   'Permission denied: token with AccessorID \'1f4c\' lacks permission \'key:read\' on "app/". To allow it, give the token a policy with this rule: key_prefix "app/" { policy = "read" }';
 
-/** All components on one page, at `gallery`; only in development. */
+/** Shows all UI components on the `gallery` page. Available only in development builds. */
 function GalleryScreen() {
   const [text, setText] = useState(AFTER);
   const [name, setName] = useState("");

@@ -3,7 +3,7 @@ import { link } from "../../core/router";
 import type { ObservedProxy } from "../../data/observations";
 import "./gateway.css";
 
-/** The certificates that these gateways serve, the soonest expiry first. */
+/** Lists the certificates that these gateways serve, sorted by earliest expiry. */
 export function GatewayCertificates({ proxies }: { proxies: readonly ObservedProxy[] }) {
   const rows = proxies.flatMap((proxy) => (proxy.Certificates ?? []).map((certificate) => ({ proxy, ...certificate })));
   return (

@@ -3,7 +3,7 @@ import test from "node:test";
 
 import { conditionStatus, matchesText, shareText } from "./gateway-entry";
 
-test("a conflict is the one condition that should not hold", () => {
+test("true condition is passing, except for Conflicted", () => {
   const cases = [
     ["Accepted", "True"],
     ["Accepted", "False"],
@@ -17,7 +17,7 @@ test("a conflict is the one condition that should not hold", () => {
   );
 });
 
-test("rules are described by their requests and shares", () => {
+test("route matches and traffic shares are formatted as text", () => {
   assert.equal(matchesText([]), "all requests");
   assert.equal(
     matchesText([

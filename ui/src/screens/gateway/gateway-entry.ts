@@ -1,10 +1,10 @@
-/** The config entries of gateways and their routes. */
+/** Types and helpers for the config entries of gateways and their routes. */
 import { names, percent } from "../../core/format";
 
 export interface EntryReference {
   Kind: string;
   Name: string;
-  /** A listener of the gateway; empty: all of them. */
+  /** Name of a gateway listener. An empty name refers to all listeners. */
   SectionName?: string;
 }
 
@@ -26,7 +26,7 @@ interface EntryWithStatus {
 /** An `api-gateway` or `ingress-gateway` entry. */
 export interface GatewayEntry extends EntryWithStatus {
   Meta?: Readonly<Record<string, string>> | null;
-  /** Of all listeners of an ingress gateway. */
+  /** TLS setting for all listeners of an ingress gateway. */
   TLS?: { Enabled?: boolean };
   Listeners?: readonly GatewayListener[] | null;
 }
@@ -37,11 +37,11 @@ export interface GatewayListener {
   Port: number;
   Protocol: string;
   TLS?: { Enabled?: boolean; Certificates?: readonly EntryReference[] | null } | null;
-  /** Of an ingress gateway. */
+  /** Services of the listener. Used only by ingress gateways. */
   Services?: readonly { Name: string; Hosts?: readonly string[] | null }[] | null;
 }
 
-/** The entry `bound-api-gateway`: the routes that each listener serves. */
+/** A `bound-api-gateway` entry, which lists the routes that each listener serves. */
 export interface BoundGateway {
   Listeners?: readonly { Name: string; Routes?: readonly EntryReference[] | null }[] | null;
 }
@@ -58,7 +58,7 @@ export interface RouteMatch {
   Query?: readonly { Name: string }[] | null;
 }
 
-/** The parts of an address that a redirect or a rewrite replaces. */
+/** The parts of a URL that a redirect or rewrite replaces. */
 export interface AddressChange {
   Scheme?: string;
   Hostname?: string;
@@ -78,21 +78,24 @@ export interface RouteEntry extends EntryWithStatus {
   Parents?: readonly EntryReference[] | null;
   Hostnames?: readonly string[] | null;
   Rules?: readonly RouteRule[] | null;
-  /** Of a `tcp-route`. */
+  /** Target services. Used only by `tcp-route` entries. */
   Services?: readonly RouteTarget[] | null;
 }
 
-/** The condition as a status of `StatusMark`. `Conflicted` is the one type that should not hold. */
+/** Maps a condition to a `StatusMark` status. `True` is passing for every type except `Conflicted`. */
 export function conditionStatus({ Type, Status }: StatusCondition): string {
   if (Status !== "True" && Status !== "False") return "unknown";
   return (Status === "True") === (Type !== "Conflicted") ? "passing" : "critical";
 }
 
-/** Whether a condition says more than that all is well. An accepted route names its ignored settings after a "but". */
+/**
+ * Returns whether a condition needs attention. This includes an accepted route with ignored settings, which its
+ * message lists after ", but ".
+ */
 export const isNoteworthy = (condition: StatusCondition) =>
   conditionStatus(condition) !== "passing" || condition.Message.includes(", but ");
 
-/** The requests that a rule is about: `GET /orders* with x-beta`. */
+/** Describes the requests that a rule matches, such as `GET /orders* with x-beta`. */
 export function matchesText(matches: readonly RouteMatch[]): string {
   const text = ({ Method, Path, Headers, Query }: RouteMatch) => {
     const path =
@@ -109,7 +112,7 @@ export function matchesText(matches: readonly RouteMatch[]): string {
   return matches.map(text).join(", ") || "all requests";
 }
 
-/** The share of one of a rule's services; empty: it is the only one. */
+/** Returns a target's traffic share as a percentage, or an empty string if the rule has only one target. */
 export function shareText(target: RouteTarget, all: readonly RouteTarget[]): string {
   const sum = all.reduce((total, { Weight = 0 }) => total + Weight, 0);
   return all.length > 1 && sum > 0 ? percent((target.Weight ?? 0) / sum) : "";

@@ -22,7 +22,7 @@ import { apiRoutes, ingressRoutes } from "./listener-routes";
 import { EntryLink, RequestPath } from "./request-path";
 import "./gateway.css";
 
-/** What an API or ingress gateway serves: its status, listeners, routes and certificates. */
+/** Shows the status, listeners, routes and certificates of an API or ingress gateway. */
 export function GatewayDetails({ name, kind }: { name: string; kind: string }) {
   const entry = useResource<GatewayEntry>(url`/v1/config/${kind}/${name}`, ["config"]);
   const report = useResource<ProxyReport>("/v1/internal/ui/proxies", ["proxies"]);
@@ -101,7 +101,7 @@ function ProxyProblems({ proxies }: { proxies: readonly ObservedProxy[] }) {
   );
 }
 
-/** The conditions that need attention. Those with the same words are one line. */
+/** Lists the conditions that need attention. Conditions with the same type, status and message share one line. */
 function Conditions({ conditions }: { conditions: readonly StatusCondition[] }) {
   const same = (a: StatusCondition, b: StatusCondition) =>
     a.Type === b.Type && a.Status === b.Status && a.Message === b.Message;
@@ -126,7 +126,7 @@ function Conditions({ conditions }: { conditions: readonly StatusCondition[] }) 
   );
 }
 
-/** The request path of an API gateway, and the routes that name it but have a problem. */
+/** Shows the request path of an API gateway, and any routes that reference the gateway but have a problem. */
 function ApiRoutes({ gateway, traffic }: { gateway: GatewayEntry; traffic: ObservedTraffic }) {
   const http = useResource<RouteEntry[]>("/v1/config/http-route", ["config"]);
   const tcp = useResource<RouteEntry[]>("/v1/config/tcp-route", ["config"]);

@@ -5,14 +5,14 @@ import { apiRoutes, commonHosts, ingressRoutes } from "./listener-routes";
 
 const listener = { Name: "plain", Port: 80, Protocol: "http" };
 
-test("a route serves the hosts that its listener accepts, too", () => {
+test("route serves only the hosts that its listener also accepts", () => {
   assert.deepEqual(commonHosts("*", []), []);
   assert.deepEqual(commonHosts("shop.example", []), ["shop.example"]);
   assert.deepEqual(commonHosts("*.example", ["shop.example", "shop.test"]), ["shop.example"]);
   assert.deepEqual(commonHosts("shop.example", ["*.example"]), ["shop.example"]);
 });
 
-test("a listener has only the routes that are bound to it, with their rewrites and redirects", () => {
+test("listener lists only its bound routes, including rewrites and redirects", () => {
   const route = {
     Kind: "http-route",
     Name: "shop",
@@ -31,7 +31,7 @@ test("a listener has only the routes that are bound to it, with their rewrites a
   );
 });
 
-test("services of an ingress gateway have default hosts", () => {
+test("ingress services without hosts get a default host", () => {
   const routes = ingressRoutes({
     ...listener,
     Services: [{ Name: "web" }, { Name: "shop/cart" }, { Name: "api", Hosts: ["api.example"] }],

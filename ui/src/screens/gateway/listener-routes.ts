@@ -1,4 +1,4 @@
-/** The routes of each listener, in one form for API and ingress gateways. */
+/** Converts the routes of API and ingress gateway listeners to a common format. */
 import { DEFAULT_NAMESPACE, splitKey } from "../../core/service-name";
 import {
   matchesText,
@@ -11,22 +11,22 @@ import {
 } from "./gateway-entry";
 
 export interface ListenerRoute {
-  /** Empty: any host. */
+  /** Hosts that the route serves. An empty list matches any host. */
   hosts: readonly string[];
-  /** An ingress gateway has no entries for routes. */
+  /** The route's config entry. Absent for ingress gateways, which have no route entries. */
   entry?: RouteEntry;
   rules: ListenerRule[];
 }
 
 export interface ListenerRule {
   requests: string;
-  /** The new parts of the address; `undefined`: the rule has no such filter. */
+  /** The URL parts that the rewrite filter replaces, or `undefined` if the rule has no such filter. */
   rewrite?: string;
   redirect?: string;
   targets: readonly RouteTarget[];
 }
 
-/** The routes that the servers have bound to a listener of an API gateway. */
+/** Returns the routes that are bound to a listener of an API gateway. */
 export function apiRoutes(
   listener: GatewayListener,
   bound: BoundGateway,
@@ -55,7 +55,7 @@ function defaultHost(service: string): string {
   return namespace === DEFAULT_NAMESPACE ? `${name}.ingress.*` : `${name}.ingress.${namespace}.*`;
 }
 
-/** The hosts that both a listener and its route accept. */
+/** Returns the hosts that both a listener and its route accept. */
 export function commonHosts(ofListener: string, ofRoute: readonly string[]): readonly string[] {
   if (ofListener === "" || ofListener === "*") return ofRoute;
   if (ofRoute.length === 0) return [ofListener];

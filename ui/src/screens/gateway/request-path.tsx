@@ -18,7 +18,10 @@ export const EntryLink = ({ entry: { Kind, Name } }: { entry: EntryReference }) 
   <a href={link`config/${Kind}/${Name}`}>{`${Kind} ${Name}`}</a>
 );
 
-/** The way of a request through a gateway: listener, host, route and service, with the figures of the last minute. */
+/**
+ * Shows the path of a request through a gateway (listener, host, route and service), with metrics for the last
+ * minute.
+ */
 export function RequestPath({
   gateway,
   traffic,

@@ -12,12 +12,12 @@ import { useEntryWrite } from "../config/use-entry-write";
 import { actionOf, decidingIntention, namesItsSource, isAudited, withAudit, type IntentionRecord } from "./intention";
 
 interface AuditModeProps {
-  /** The entry with the mode of all services. */
+  /** The `mesh` config entry, which sets audit mode for all services. */
   mesh: Resource<ConfigEntry>;
   /** `service-intentions` entries in audit mode. */
   entries: readonly ConfigEntry[];
   rows: readonly IntentionRecord[];
-  /** 15 minutes. */
+  /** Traffic of the last 15 minutes. */
   traffic: TrafficReport | undefined;
 }
 
@@ -121,14 +121,17 @@ interface AuditedCall {
   name: string;
   source: string;
   destination: string;
-  /** Such as `31 requests, GET /items/9`. */
+  /** Request count and examples, such as `31 requests, GET /items/9`. */
   requests: string;
-  /** The intention that denies it. */
+  /** Name of the intention that would deny the call, or `default`. */
   denied: string;
   isExplicit: boolean;
 }
 
-/** Calls of the last 15 minutes that pass only because of audit mode, without those that are allowed meanwhile. */
+/**
+ * Returns the calls of the last 15 minutes that passed only because of audit mode. Calls that an intention now
+ * allows are omitted.
+ */
 function useAuditedCalls(
   isOn: boolean,
   rows: readonly IntentionRecord[],

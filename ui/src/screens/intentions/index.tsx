@@ -76,7 +76,7 @@ function IntentionsScreen() {
               </>
             )}
           </LoadedData>
-          {/* Says which nodes are missing in the figures. */}
+          {/* Shows a notice if the metrics of some nodes are missing. */}
           {traffic.data && <LoadedData of={traffic}>{() => null}</LoadedData>}
         </div>
         <div>
@@ -88,7 +88,7 @@ function IntentionsScreen() {
   );
 }
 
-/** Consul's UI filters by `?access=allow,app-aware`. */
+/** Converts the filter in Consul UI URLs, such as `?access=allow,app-aware`, to the `status` parameter. */
 function useConsulFilter(): void {
   const [access, setAccess] = useParameter("access");
   const [, setStatus] = useParameter("status");

@@ -44,7 +44,7 @@ import { useDefaultPolicy, useIntentions, useQuietValue } from "./use-intentions
 
 const PARENT = { title: "Intentions", href: link`intentions` };
 
-/** One intention, or a new one: `intentions/create?source=web&destination=stock`. */
+/** Edits an existing intention, or creates one at a URL such as `intentions/create?source=web&destination=stock`. */
 export function IntentionScreen({ parameters: { id = "" } }: ScreenProps) {
   const intentions = useIntentions();
   const [source, setSource] = useParameter("source");
@@ -61,7 +61,7 @@ export function IntentionScreen({ parameters: { id = "" } }: ScreenProps) {
       </Page>
     );
   }
-  // Old ids do not contain the names.
+  // Legacy ids do not contain the service names, so look them up in the list.
   const found = intentions.data?.find((row) => row.ID === id);
   const names = parseIntentionId(id) ?? (found && { source: found.SourceName, destination: found.DestinationName });
   return (
@@ -85,13 +85,13 @@ interface IntentionDraft {
   rules: readonly RequestPermission[];
   description: string;
   isAudited: boolean;
-  /** The stored intention when the editing began, as JSON. */
+  /** JSON of the stored intention at the time editing began. */
   begun: string;
 }
 
 interface IntentionEditorProps {
   names: IntentionNames;
-  /** Fields for the names of a new intention. */
+  /** Input fields for the source and destination of a new intention. */
   fields?: Record<"source" | "destination", preact.ComponentChildren>;
 }
 
@@ -114,7 +114,7 @@ function IntentionEditor({ names, fields }: IntentionEditorProps) {
   const intentions = useIntentions();
 
   const entry = stored.data;
-  // A token may read an intention, but not the whole entry.
+  // Fall back to the intention list, because a token may be allowed to read an intention but not the whole entry.
   const isListed = (row: IntentionRecord) =>
     row.SourceName === source && row.DestinationName === destination && row.SourcePeer === peer;
   const listed = stored.error?.kind === "denied" ? intentions.data?.find(isListed) : undefined;
@@ -132,7 +132,7 @@ function IntentionEditor({ names, fields }: IntentionEditorProps) {
   const isNamed = source !== "" && destination !== "";
   useUnsavedText(draft !== undefined);
 
-  /** The entry with the intention as it is shown. */
+  /** Returns the JSON of `base` with the form's intention applied. */
   const written = (base: IntentionEntry | undefined) => {
     const isByRequest = shown.action === "by request";
     const next: IntentionSource = {
@@ -152,7 +152,8 @@ function IntentionEditor({ names, fields }: IntentionEditorProps) {
 
   const save = async () => {
     let base = entry;
-    // Other intentions of the same service may change at any time; this one must not.
+    // Retry after a conflict if only other intentions of the same service changed. Stop if this intention
+    // changed.
     for (let tries = 0; tries < 3; tries++) {
       const { settled, error } = await write.save(written(base), base?.ModifyIndex ?? 0);
       if (settled) {
@@ -292,13 +293,13 @@ function IntentionEditor({ names, fields }: IntentionEditorProps) {
 }
 
 interface CallersOfProps {
-  /** The intention that is edited, and its action. */
+  /** Source and destination of the intention being edited. */
   names: IntentionNames;
   action: string;
   isAllowedByDefault: boolean | undefined;
 }
 
-/** All intentions about a called service, in the order in which they decide. */
+/** Lists all intentions that apply to a destination service, in precedence order. */
 function CallersOf({ names: { source, destination, peer = "" }, action, isAllowedByDefault }: CallersOfProps) {
   const intentions = useIntentions();
   const own: IntentionRecord = {

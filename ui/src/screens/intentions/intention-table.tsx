@@ -13,15 +13,15 @@ import {
 
 interface IntentionTableProps {
   rows: readonly IntentionRecord[];
-  /** By the intention that decides; `undefined`: the default policy. */
+  /** Calls keyed by the intention that applies to them. The key `undefined` represents the default policy. */
   calls: ReadonlyMap<IntentionRecord | undefined, DecidedCalls>;
-  /** Whether calls without an intention are allowed; `undefined`: not known. */
+  /** Whether calls without an intention are allowed, or `undefined` if unknown. */
   isAllowedByDefault: boolean | undefined;
-  /** Whether denials of a called service are only recorded; of `*`: of all. */
+  /** Returns whether a destination is in audit mode. Pass `*` to check the mesh-wide setting. */
   isAudited: (destination: string) => boolean;
 }
 
-/** An intention, or the default policy. */
+/** A table row for an intention or for the default policy. */
 interface PolicyRow {
   rule?: IntentionRecord;
   action: string;
@@ -31,7 +31,7 @@ interface PolicyRow {
 
 const NO_CALLS: DecidedCalls = { perSecond: 0, refusedPerSecond: 0, calls: [] };
 
-/** Intentions in the order in which they decide, with their calls. The default policy is the last row in any order. */
+/** Lists intentions in precedence order, with their traffic. The default policy is always the last row. */
 export function IntentionTable({ rows, calls, isAllowedByDefault, isAudited }: IntentionTableProps) {
   const [sort] = useParameter("sort");
   const policies = rows.map((rule): PolicyRow => ({
@@ -51,7 +51,7 @@ export function IntentionTable({ rows, calls, isAllowedByDefault, isAudited }: I
     isAudited: isAudited("*"),
   };
 
-  /** The table turns the order round for `desc`. */
+  /** The table reverses the order for `desc`, so compensate to keep the default policy last. */
   const last = sort.endsWith(":desc") ? -1 : 1;
   const by = (compare: (a: PolicyRow, b: PolicyRow) => number) => (a: PolicyRow, b: PolicyRow) =>
     a.rule && b.rule ? compare(a, b) : a.rule ? -last : last;
@@ -93,7 +93,8 @@ export function IntentionTable({ rows, calls, isAllowedByDefault, isAudited }: I
       ),
     },
   ];
-  // The table adds new rows at the end while the pointer is on it; a key of its own keeps the default policy last.
+  // While hovered, the table appends new rows at the end. The key of the default policy changes with the row
+  // count, so that row stays last.
   const rowKey = (row: PolicyRow) => (row.rule ? `${nameOf(row)} ${row.rule.SourcePeer ?? ""}` : `${shown.length}`);
   const number = (action: string) => policies.filter((row) => row.action === action).length;
   return (
@@ -113,7 +114,7 @@ export function IntentionTable({ rows, calls, isAllowedByDefault, isAudited }: I
   );
 }
 
-/** Calls that intentions for several services decide about. */
+/** Lists the calls that match a wildcard intention or the default policy. */
 const callNames = ({ calls }: DecidedCalls) => <span class="soft">{names(calls, 3)}</span>;
 
 function IntentionName({

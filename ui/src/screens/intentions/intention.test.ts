@@ -32,7 +32,7 @@ const seen = (request: string) => {
   return { Method, Prefix, Requests: 200 };
 };
 
-test("the first intention that matches decides", () => {
+test("first matching intention applies to a call", () => {
   const rows = [record("web", "db"), record("*", "db", "deny"), record("web", "*"), record("*", "*", "deny")];
   const decides = (source: string, destination: string) =>
     rows.findIndex((row) => row === decidingIntention(rows, { source, destination }));
@@ -57,7 +57,7 @@ test("the first intention that matches decides", () => {
   );
 });
 
-test("ids are those of Consul's UI", () => {
+test("intention ids use the format of the Consul UI", () => {
   assert.equal(intentionId({ source: "web", destination: "db" }).encoded, "default:default:web:default:default:db");
   for (const names of [
     { source: "a:b %", destination: "*" },
@@ -69,7 +69,7 @@ test("ids are those of Consul's UI", () => {
   assert.equal(parseIntentionId("0d8c7e3a-5d0f-4e7b-9a41-9f2b6a6d1c11"), undefined);
 });
 
-test("a change of one intention keeps the others and unknown fields", () => {
+test("editing one intention preserves other intentions and unknown fields", () => {
   const entry = {
     Kind: "service-intentions",
     Name: "db",
@@ -101,7 +101,7 @@ test("a change of one intention keeps the others and unknown fields", () => {
   assert.deepEqual(withAudit(mesh, true).Meta, { "weft-mode": "audit" });
 });
 
-test("traffic belongs to the intention that decides", () => {
+test("traffic is attributed to the matching intention", () => {
   const rows = [record("web", "db"), record("*", "db", "deny")];
   const call = (Source: string, Destination: string, counts: [number, number, number]) => ({
     Source,
@@ -123,7 +123,7 @@ test("traffic belongs to the intention that decides", () => {
   assert.deepEqual(calls.get(undefined)?.calls, ["api → mail"]);
 });
 
-test("permissions for seen requests allow all of them, and no others", () => {
+test("permissions generated from observed requests allow only those requests", () => {
   const requests = ["GET /", "GET /orders/*", "POST /orders/*", "GET /carts", "LINK /x"].map(seen);
   const permissions = permissionsFor(requests);
   assert.deepEqual(
@@ -140,7 +140,7 @@ test("permissions for seen requests allow all of them, and no others", () => {
     assert.equal(decisionOfSeen(permissions, seen(request)), undefined, request);
 });
 
-test("rules that need more than is known about a request are not guessed", () => {
+test("decision is 'perhaps' when a rule needs request details that were not recorded", () => {
   const decide = (HTTP: RequestPermission["HTTP"], request: string) =>
     decisionOfSeen([{ Action: "deny", HTTP }], seen(request));
   assert.equal(decide({ PathPrefix: "/admin" }, "GET /admin/users"), "deny");
@@ -153,7 +153,7 @@ test("rules that need more than is known about a request are not guessed", () =>
   assert.equal(decide({ Methods: ["PUT"] }, "GET /a"), undefined);
 });
 
-test("a token or rules make an intention depend on the request", () => {
+test("action is 'by request' when an intention has a JWT or permissions", () => {
   assert.equal(actionOf(record("web", "db")), "allow");
   assert.equal(actionOf({ ...record("web", "db"), JWT: {} }), "by request");
   assert.equal(actionOf({ Permissions: [{ Action: "allow", HTTP: {} }] }), "by request");

@@ -1,4 +1,4 @@
-/** Intentions: what they decide, and how they change the `service-intentions` entry of the called service. */
+/** Evaluates intentions and edits them in the `service-intentions` entry of the destination service. */
 import type { EncodedText } from "../../core/paths";
 import { isWildcard, keyIn, nameMembers, splitKey } from "../../core/service-name";
 import { isService } from "../../data/call-names";
@@ -6,7 +6,7 @@ import type { TrafficReport } from "../../data/observations";
 import { firstMatch, splitPeerName } from "../../data/peer-name";
 import type { ConfigEntry } from "../config/config-entry";
 
-/** A condition on a header; one of the texts is set, or `Present`. */
+/** A condition on a header. Either `Present` or one of the string matchers is set. */
 export interface HeaderRule {
   Name: string;
   Present?: boolean;
@@ -27,21 +27,21 @@ export interface RequestConditions {
   Header?: readonly HeaderRule[] | null;
 }
 
-/** A rule for single requests. The first one that matches decides. */
+/** A rule for individual HTTP requests. The first matching rule applies. */
 export interface RequestPermission {
   Action: string;
   HTTP?: RequestConditions | null;
   JWT?: unknown;
 }
 
-/** What decides: `allow`, `deny`, or permissions for requests. */
+/** The effect of an intention: either an `Action` (`allow` or `deny`) or per-request `Permissions`. */
 interface IntentionRule {
   Action?: string;
   Permissions?: readonly RequestPermission[] | null;
   Description?: string;
 }
 
-/** One of the sources of an entry. */
+/** A source in a `service-intentions` entry. */
 export interface IntentionSource extends IntentionRule {
   Name: string;
   /** Peered cluster of the caller. */
@@ -53,19 +53,19 @@ export interface IntentionEntry extends ConfigEntry {
   readonly JWT?: unknown;
 }
 
-/** `GET /v1/connect/intentions`, by precedence. */
+/** An element of the response of `GET /v1/connect/intentions`, which is sorted by precedence. */
 export interface IntentionRecord extends IntentionRule {
   ID?: string;
   SourceName: string;
   SourcePeer?: string;
   DestinationName: string;
-  /** Tokens that each request needs. */
+  /** JWT requirement that each request must meet. */
   JWT?: unknown;
-  /** 9 with two names, 8 for all callers of a namespace, down to 1 for all services of all namespaces. */
+  /** Ranges from 9 (exact source and destination) down to 1 (wildcards for all services in all namespaces). */
   Precedence: number;
 }
 
-/** Two services, either of them `*`. */
+/** Source and destination of an intention. Either may be `*`. */
 export interface IntentionNames {
   source: string;
   destination: string;
@@ -74,7 +74,10 @@ export interface IntentionNames {
 
 const isSame = (a: string, b: string) => a.toLowerCase() === b.toLowerCase();
 
-/** The intention that decides about a call; `undefined`: the default policy does. `rows`: by precedence. */
+/**
+ * Returns the intention that applies to a call, or `undefined` if the default policy applies. `rows` must be sorted
+ * by precedence.
+ */
 export function decidingIntention(
   rows: readonly IntentionRecord[],
   { source, destination, peer }: IntentionNames,
@@ -82,26 +85,26 @@ export function decidingIntention(
   return firstMatch(rows, peer ? `${source}.${peer}.peer` : source, destination);
 }
 
-/** Consul's precedence of an intention; the highest one decides. */
+/** Computes the precedence of an intention as Consul does. The highest precedence wins. */
 export function precedenceOf({ source, destination }: IntentionNames): number {
   const width = (key: string) => (key === "*/*" ? 2 : Number(isWildcard(key)));
   return 9 - 3 * width(destination) - width(source);
 }
 
-/** `allow`, `deny`, or `by request`. */
+/** Returns `allow`, `deny`, or `by request`. */
 export function actionOf({ Action, Permissions, JWT }: IntentionRule & { JWT?: unknown }): string {
   return (Permissions?.length ?? 0) > 0 || (JWT && Action === "allow") ? "by request" : (Action ?? "deny");
 }
 
-/** Its id in addresses, as in Consul's UI: `default:default:web:default:default:db`. */
+/** Returns the id of an intention for URLs, in the Consul UI's format: `default:default:web:default:default:db`. */
 export function intentionId({ source, destination, peer }: IntentionNames): EncodedText {
-  // Names are encoded twice, since they may contain the colon.
+  // Names are encoded twice because they may contain a colon, which is the separator.
   const name = (text: string) => encodeURIComponent(encodeURIComponent(text));
   const service = (key: string) => `${name(splitKey(key).namespace)}:${name(splitKey(key).name)}`;
   return { encoded: `${peer ? `peer:${name(peer)}` : "default"}:${service(source)}:default:${service(destination)}` };
 }
 
-/** Reads an id; `undefined`: it is one of the ids from before config entries, which only a list knows. */
+/** Parses an intention id. Returns `undefined` for a legacy id, which must be looked up in the intention list. */
 export function parseIntentionId(id: string): IntentionNames | undefined {
   const parts = id.split(":").map(decoded);
   const [first = "", second = ""] = parts;
@@ -135,7 +138,7 @@ export function sourceOf(
   return entry?.Sources?.find(isOf(source, peer));
 }
 
-/** The entry of a service with one intention more, or another one. Fields that are not mentioned stay. */
+/** Returns the entry with `source` added or replaced. All other fields are preserved. */
 export function withSource(
   entry: IntentionEntry | undefined,
   destination: string,
@@ -150,7 +153,7 @@ export function withSource(
   return { Kind: "service-intentions", ...nameMembers(destination), ...entry, Sources };
 }
 
-/** The entry without an intention; `undefined`: nothing remains, so it has to be deleted. */
+/** Returns the entry without the given intention, or `undefined` if the entry would be empty and must be deleted. */
 export function withoutSource(entry: IntentionEntry, { source, peer }: IntentionNames): IntentionEntry | undefined {
   const isGone = isOf(source, peer);
   const Sources = (entry.Sources ?? []).filter((old) => !isGone(old));
@@ -159,7 +162,10 @@ export function withoutSource(entry: IntentionEntry, { source, peer }: Intention
 
 const MODE = "weft-mode";
 
-/** In audit mode, what intentions deny is only recorded: of one service, or of all with the entry `mesh`. */
+/**
+ * Returns whether an entry enables audit mode, in which denials are recorded but not enforced. The `mesh` entry
+ * enables it for all services.
+ */
 export const isAudited = (entry: ConfigEntry | undefined) => entry?.Meta?.[MODE] === "audit";
 
 export function withAudit<Entry extends ConfigEntry>(entry: Entry, isOn: boolean): Entry {
@@ -168,19 +174,19 @@ export function withAudit<Entry extends ConfigEntry>(entry: Entry, isOn: boolean
   return { ...entry, Meta: Object.keys(Meta).length > 0 ? Meta : undefined };
 }
 
-/** Calls of the last minute that one intention decides about. */
+/** Traffic of the last minute that matched one intention. */
 export interface DecidedCalls {
   perSecond: number;
   refusedPerSecond: number;
-  /** Such as `web → stock`, the busiest first. */
+  /** Call names such as `web → stock`, in the order of the traffic report. */
   calls: string[];
 }
 
 const MINUTE_STEPS = 4;
 
 /**
- * Traffic by the intention that decides about it; `undefined` stands for the default policy. No intention of this cluster decides
- * about calls to a peer, or about what its `meshGateways` forward.
+ * Groups traffic by the intention that applies to it. The key `undefined` represents the default policy. Calls to a
+ * peer and calls forwarded by `meshGateways` are skipped, because this cluster's intentions do not apply to them.
  */
 export function callsByIntention(
   rows: readonly IntentionRecord[],
@@ -206,10 +212,10 @@ export function callsByIntention(
   return sums;
 }
 
-/** Requests of one service to another; part of the answer of `/v1/internal/ui/calls`. */
+/** Observed requests with the same method and path prefix, as returned by `/v1/internal/ui/calls`. */
 export interface SeenPath {
   Method: string;
-  /** The first two parts of the path; `*` stands for ids, such as `/orders/*`. */
+  /** The first two path segments. `*` replaces ids, as in `/orders/*`. */
   Prefix: string;
   Requests: number;
 }
@@ -220,19 +226,19 @@ export interface SeenCall {
   Requests: number;
   SinceMillis: number;
   Paths: readonly SeenPath[];
-  /** By the intentions of today and the default policy `deny`. */
+  /** Whether the current intentions would allow the call if the default policy were `deny`. */
   Allowed: boolean;
   Reason: string;
 }
 
-/** Methods that a rule can name. */
+/** HTTP methods that a rule can specify. */
 export const METHODS = "CONNECT DELETE GET HEAD OPTIONS PATCH POST PUT TRACE".split(" ");
 
-/** Permissions for these requests alone: one for each path. */
+/** Returns permissions that allow only the given requests, with one permission per path. */
 export function permissionsFor(paths: readonly SeenPath[]): RequestPermission[] {
   const methods = new Map<string, string[]>();
   for (const { Method, Prefix } of paths) {
-    // Every path begins with a slash.
+    // Match `/` exactly, because as a prefix it would match every path.
     const path = JSON.stringify(Prefix === "/" ? { PathExact: Prefix } : { PathPrefix: fixedPart(Prefix) });
     methods.set(path, [...(methods.get(path) ?? []), Method]);
   }
@@ -245,12 +251,15 @@ export function permissionsFor(paths: readonly SeenPath[]): RequestPermission[] 
   });
 }
 
-/** A path up to the first id in it. */
+/** Returns the part of a path before its first `*`. */
 const fixedPart = (prefix: string) => prefix.replace(/\*.*/, "");
 
 type PartialMatch = "yes" | "no" | "perhaps";
 
-/** What permissions decide about requests that were seen; `undefined`: none matches, so the default policy does. */
+/**
+ * Evaluates permissions against an observed request. Returns the action, `perhaps` if the recorded data is not
+ * enough to decide, or `undefined` if no permission matches.
+ */
 export function decisionOfSeen(permissions: readonly RequestPermission[], seen: SeenPath): string | undefined {
   for (const { Action, HTTP, JWT } of permissions) {
     const match = JWT ? "perhaps" : matchOfSeen(HTTP ?? {}, seen);
@@ -265,7 +274,7 @@ function matchOfSeen(
 ): PartialMatch {
   if (Methods && Methods.length > 0 && !Methods.includes(Method)) return "no";
   const known = fixedPart(Prefix);
-  // Only the begin of longer paths is known.
+  // Only the first two segments are recorded, so only shorter paths are known to be complete.
   const isWhole = known === Prefix && Prefix.split("/").length < 3;
   const path = ((): PartialMatch => {
     if (PathRegex) return "perhaps";
@@ -278,7 +287,7 @@ function matchOfSeen(
   return path === "yes" && Header && Header.length > 0 ? "perhaps" : path;
 }
 
-/** A rule in a few words: `GET, HEAD /items…`. */
+/** Returns a short description of a permission, such as `GET, HEAD /items…`. */
 export function permissionText({ Action, HTTP, JWT }: RequestPermission): string {
   const { PathExact, PathPrefix, PathRegex, Methods, Header } = HTTP ?? {};
   const path = PathExact ?? (PathPrefix ? `${PathPrefix}…` : PathRegex ? `~ ${PathRegex}` : "");
@@ -294,6 +303,9 @@ export function permissionText({ Action, HTTP, JWT }: RequestPermission): string
     .join(" ");
 }
 
-/** Whether an intention is about one caller. Without one, or with a wildcard, a denied call merely lacks an intention. */
+/**
+ * Returns whether an intention names a specific source. If not, a denied call is treated as lacking an intention
+ * rather than as deliberately denied.
+ */
 export const namesItsSource = (rule: IntentionRecord | undefined) =>
   rule !== undefined && !rule.SourceName.endsWith("*");

@@ -8,7 +8,7 @@ interface NameFieldProps {
   onInput: (value: string) => void;
 }
 
-/** The name of a service within a sentence. `*` stands for all services. */
+/** Inline input for a service name. `*` means all services. */
 export function NameField({ label, value, onInput }: NameFieldProps) {
   const id = useId();
   const services = useResource<Record<string, unknown>>("/v1/catalog/services", ["services"]);

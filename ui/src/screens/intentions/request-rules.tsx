@@ -14,9 +14,9 @@ import {
 interface RequestRulesProps {
   rules: readonly RequestPermission[];
   onChange: (rules: readonly RequestPermission[]) => void;
-  /** Requests that were seen between the two services. */
+  /** Requests observed between the two services. */
   seen: readonly SeenPath[];
-  /** Whether requests that match no rule are allowed; `undefined`: not known. */
+  /** Whether requests that match no rule are allowed, or `undefined` if unknown. */
   isAllowedByDefault: boolean | undefined;
 }
 
@@ -35,7 +35,7 @@ const HEADER_TESTS = {
   Regex: "matches",
 };
 
-/** Rules for single requests, in the order in which they are compared. */
+/** Edits the per-request rules of an intention, in evaluation order. */
 export function RequestRules({ rules, onChange, seen, isAllowedByDefault }: RequestRulesProps) {
   const replace = (at: number, ...next: RequestPermission[]) =>
     onChange([...rules.slice(0, at), ...next, ...rules.slice(at + 1)]);
@@ -168,9 +168,9 @@ interface MethodFieldProps {
   onChange: (methods: string[]) => void;
 }
 
-/** Methods as text, such as `GET, POST`. */
+/** Input for comma-separated HTTP methods, such as `GET, POST`. */
 function MethodField({ label, methods, onChange }: MethodFieldProps) {
-  // While typing, the text may end with a comma.
+  // Keep the raw text while the user is typing, so that a trailing comma is not removed.
   const [typed, setTyped] = useState<string>();
   return (
     <input
@@ -260,7 +260,7 @@ function Options({ of: options }: { of: Readonly<Record<string, string>> }) {
 
 const SEEN_MAX = 12;
 
-/** What the rules decide about requests that were seen. */
+/** Lists observed requests and the decision that the rules would make for each. */
 function SeenRequests({
   seen,
   rules,

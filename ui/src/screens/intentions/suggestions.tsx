@@ -28,16 +28,16 @@ interface CallReport extends ReportCoverage {
   Calls: readonly SeenCall[];
 }
 
-/** Calls since the proxies were started, with their paths. */
+/** Fetches the calls observed since the proxies started, including their paths. */
 export const useSeenCalls = () =>
   useResource<CallReport>("/v1/internal/ui/calls", ["config", "traffic"], { atMostEveryMillis: 30_000 }).data?.Calls ??
   [];
 
 const SHOWN_MAX = 5;
-/** With fewer requests, other paths are probably used, too. */
+/** Minimum number of requests before the observed paths of a call are considered complete. */
 const COMPLETE_REQUESTS = 100;
 
-/** Calls that no intention is about. They could be allowed before all others are denied. */
+/** Lists observed calls that match no intention, so that the user can allow them before switching to default deny. */
 export function SuggestedIntentions({
   rows,
   isAllowedByDefault,
@@ -46,7 +46,8 @@ export function SuggestedIntentions({
   isAllowedByDefault: boolean | undefined;
 }) {
   const [isOpen, setOpen] = useState(false);
-  // The token may not read all intentions; the agent knows them, but its answer may be older.
+  // Check both `Reason` and `rows`. The token may be unable to read some intentions, and the agent's `Reason` may
+  // be stale.
   const isOpenCall = ({ Source: source, Destination: destination, Reason }: SeenCall) =>
     Reason === "intention.default_deny" &&
     isService(source) &&
@@ -97,9 +98,9 @@ const pathsText = ({ Paths }: SeenCall) =>
     2,
   ) || "all paths";
 
-/** Chooses some of the calls, and writes their intentions. */
+/** Lets the user select calls and creates intentions for them. */
 function AllowSeveralDialog({ calls, onClose }: { calls: readonly SeenCall[]; onClose: () => void }) {
-  // The list stays while the dialog is open.
+  // Freeze the list while the dialog is open.
   const [offered] = useState(calls);
   const [chosen, setChosen] = useState<ReadonlySet<string>>(new Set(calls.map(callName)));
   const [byPath, setByPath] = useState(false);

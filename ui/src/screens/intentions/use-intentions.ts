@@ -3,15 +3,15 @@ import { useEffect, useState } from "preact/hooks";
 import { useResource, type Resource } from "../../core/resource";
 import type { IntentionRecord } from "./intention";
 
-/** All intentions, by precedence. */
+/** Fetches all intentions, sorted by precedence. */
 export const useIntentions = () => useResource<IntentionRecord[]>("/v1/connect/intentions", ["config"]);
 
-/** Whether all other calls are allowed: those that match no intention with a name. `undefined`: not known. */
+/** Fetches the default decision, which applies to calls that match no intention for a specific service. */
 export function useDefaultPolicy(): Resource<{ Allowed: boolean }> {
   return useResource("/v1/connect/intentions/check?source=*&destination=*", ["config"]);
 }
 
-/** A value once it has not changed for a moment, so that typing sends no request for each letter. */
+/** Debounces a value so that typing does not send a request for each keystroke. */
 export function useQuietValue(value: string): string {
   const [quiet, setQuiet] = useState(value);
   useEffect(() => {

@@ -7,7 +7,7 @@ import { actionOf, decidingIntention, intentionId, namesItsSource, type Intentio
 import { NameField } from "./name-field";
 import { useQuietValue } from "./use-intentions";
 
-/** Answers "May web call stock?" with the intention that decides. */
+/** Lets the user check whether one service may call another, and shows the intention that applies. */
 export function WhoDecides({
   rows,
   isAudited,

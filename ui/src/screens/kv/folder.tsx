@@ -16,11 +16,14 @@ import { useWrite } from "../../core/use-write";
 import { countFolders, encodeName, entriesOf, folderOf, nameText, shellWord, type FolderEntry } from "./key-name";
 import { useSmallAnswer } from "./small-answer";
 
-/** Names directly below a folder. */
+/** Fetches the names of the direct children of a folder. */
 const useFolder = (folder: string) =>
   useResource<string[]>(url`/v1/kv/${encodeName(folder)}?keys&separator=/`, ["kv"], { atMostEveryMillis: 1_000 });
 
-/** The list stays where it is while keys beside it are opened. On narrow windows the key takes its place. */
+/**
+ * Media query for windows in which a key opens beside the list, so the focus stays in the list. In narrower windows
+ * the key replaces the list.
+ */
 const WIDE = "(min-width: 900px)";
 
 export function FolderList({ folder, chosen }: { folder: string; chosen: string | undefined }) {
@@ -39,7 +42,8 @@ export function FolderList({ folder, chosen }: { folder: string; chosen: string 
       onClickCapture={({ currentTarget }) => currentTarget.toggleAttribute("data-stay", matchMedia(WIDE).matches)}
     >
       {missing && isEmpty ? (
-        // The API leaves out keys that the token may not read, without a word.
+        // The API silently omits keys that the token may not read, so show a permission error instead of an empty
+        // list.
         <ErrorMessage error={{ kind: "denied", status: 403, reason: "", text: "", missing }} />
       ) : (
         <LoadedData of={{ ...found, data: entries }} empty={empty}>
@@ -54,7 +58,7 @@ interface EntryTableProps {
   folder: string;
   entries: readonly FolderEntry[];
   chosen: string | undefined;
-  /** When the list arrived. */
+  /** Time at which the list was received. */
   at: number;
 }
 
@@ -63,7 +67,7 @@ function EntryTable({ folder, entries, chosen, at }: EntryTableProps) {
   const hasFolders = entries.some((entry) => entry.isFolder);
   const all = useSmallAnswer<string[]>(hasFolders ? url`/v1/kv/${encodeName(folder)}?keys` : undefined, at);
   const counts = useMemo(() => countFolders(folder, all.data ?? []), [folder, all.data]);
-  // The filter and the order stay while keys are opened.
+  // Preserve the filter and sort order when a key is opened.
   const query = Object.fromEntries(address.value.query);
   const columns: TableColumn<FolderEntry>[] = [
     {
@@ -105,7 +109,7 @@ function EntryTable({ folder, entries, chosen, at }: EntryTableProps) {
   );
 }
 
-/** Actions with a folder as a whole. */
+/** Shows the actions for a whole folder: export and delete. */
 export function FolderPanel({ folder }: { folder: string }) {
   const found = useFolder(folder);
   const remove = useWrite<boolean>();
@@ -140,10 +144,13 @@ export function FolderPanel({ folder }: { folder: string }) {
   );
 }
 
-/** From this number on, the name has to be typed. */
+/** Deleting a folder with at least this many keys requires typing its name. */
 const TYPED_FROM = 50;
 
-/** The question before a folder is deleted: how many keys it has, and which similar names stay. */
+/**
+ * Builds the confirmation prompt for deleting a folder. It shows the number of keys, and similar names that will
+ * not be deleted.
+ */
 async function deletionOf(folder: string) {
   const prefix = folder.slice(0, -1);
   const [below, similar] = await Promise.all([
@@ -165,7 +172,7 @@ async function deletionOf(folder: string) {
   };
 }
 
-/** Shown for a key that does not exist: perhaps the address means a folder. */
+/** Shown when a key does not exist. Links to the folder with the same name, if there is one. */
 export function MissingKey({ name }: { name: string }) {
   const below = useFolder(`${name}/`);
   const text = nameText(name);
@@ -176,7 +183,7 @@ export function MissingKey({ name }: { name: string }) {
       </p>
     );
   }
-  // The list has replaced bytes that are not text.
+  // The API replaces invalid UTF-8 in key lists with U+FFFD, so such a name does not identify the key.
   return text.includes("�") ? (
     <EmptyMessage
       title="The name of this key is not UTF-8"

@@ -41,7 +41,7 @@ function KeyScreen() {
   );
 }
 
-/** Links to the folder and those above it. */
+/** Shows breadcrumb links to the folder and its ancestors. */
 function FolderTrail({ folder }: { folder: string }) {
   const parts = folder.split("/").slice(0, -1);
   return (

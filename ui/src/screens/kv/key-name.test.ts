@@ -8,7 +8,7 @@ const NAMES: [name: string, encoded: string][] = [
   ["with space/a b%#?", "with%20space/a%20b%25%23%3F"],
   ["app/", "app/"],
   ["ü/🧵", "%C3%BC/%F0%9F%A7%B5"],
-  // Slashes that would be rewritten are encoded.
+  // Slashes are encoded if path normalization would change the name.
   ["/lead", "%2Flead"],
   ["a//b", "a%2F%2Fb"],
   ["a/./b", "a%2F.%2Fb"],
@@ -16,7 +16,7 @@ const NAMES: [name: string, encoded: string][] = [
   ["/", "%2F"],
 ];
 
-test("names survive an address", () => {
+test("key names round-trip through a URL", () => {
   for (const [name, encoded] of NAMES) {
     assert.equal(encodeName(name).encoded, encoded);
     assert.equal(decodeName(encoded), name);
@@ -26,7 +26,7 @@ test("names survive an address", () => {
   }
 });
 
-test("bytes that are not UTF-8 survive an address, and are replaced in text", () => {
+test("invalid UTF-8 round-trips through a URL and is replaced for display", () => {
   for (const [encoded, text] of [
     ["caf%E9/x", "caf�/x"],
     ["%FF%C3%BC%C0%80", "�ü��"],
@@ -40,7 +40,7 @@ test("bytes that are not UTF-8 survive an address, and are replaced in text", ()
   assert.equal(decodeName("%c3%bc"), "ü");
 });
 
-test("addresses of Consul's UI select keys, folders and new keys", () => {
+test("Consul UI paths select a key, a folder or the new-key form", () => {
   assert.deepEqual(placeOf(""), { folder: "" });
   assert.deepEqual(placeOf("app/"), { folder: "app/" });
   assert.deepEqual(placeOf("%2F"), { folder: "/" });
@@ -53,7 +53,7 @@ test("addresses of Consul's UI select keys, folders and new keys", () => {
   assert.deepEqual(placeOf("app/shop//create"), { folder: "app/shop/", isNew: true });
 });
 
-test("folders come first, and have the number of their keys", () => {
+test("folders are listed first, with their key counts", () => {
   const entries = entriesOf("app/", ["app/", "app/a", "app/b/", "app/c"]);
   assert.deepEqual(
     entries.map((entry) => [entry.name, entry.label]),
@@ -71,11 +71,11 @@ test("folders come first, and have the number of their keys", () => {
       ["/", 1],
     ],
   );
-  // The API replaces the byte in the folder's name.
+  // The API replaces the invalid byte in the folder name, but the entry must keep the original byte.
   assert.equal(encodeName(entriesOf(decodeName("caf%E9/"), ["caf�/x"])[0]!.name).encoded, "caf%E9/x");
 });
 
-test("commands quote names where a shell needs it", () => {
+test("names with special characters are quoted for the shell", () => {
   assert.equal(shellWord("app/shop/"), "app/shop/");
   assert.equal(shellWord("it's a"), "'it'\\''s a'");
 });

@@ -1,16 +1,17 @@
 /**
- * Names of keys, in addresses and as text.
+ * Converts key names to and from URLs and display text.
  *
- * Keys are bytes, not text. In a name, each byte that is not part of UTF-8 text is a character from U+DC80 to U+DCFF, which
- * text never has: so a name can be split and joined like any other, and written into an address without a loss.
+ * Keys are arbitrary bytes. Each byte that is not valid UTF-8 is represented by a lone surrogate from U+DC80 to
+ * U+DCFF, which valid text never contains. A name can therefore be split and joined like any string, and encoded in
+ * a URL without loss.
  */
 import type { EncodedText } from "../../core/paths";
 
-/** Bytes in an address: sequences that may be one character of UTF-8, or single bytes. */
+/** Matches a percent-encoded sequence that may be one UTF-8 character, or else a single percent-encoded byte. */
 const BYTES = /%F[0-7](?:%[89AB][\dA-F]){3}|%E[\dA-F](?:%[89AB][\dA-F]){2}|%[CD][\dA-F]%[89AB][\dA-F]|%[\dA-F]{2}/gi;
 const LONE_BYTE = /[\udc80-\udcff]/gu;
 
-/** Reads a name from an address. */
+/** Decodes a key name from a URL path. */
 export function decodeName(encoded: string): string {
   return encoded.replace(BYTES, (bytes) => {
     try {
@@ -22,10 +23,10 @@ export function decodeName(encoded: string): string {
 }
 
 /**
- * Writes a name into an address, of the UI or the API, with an `ending` such as `/edit`.
+ * Encodes a key name for a UI or API path, and appends `ending`, such as `/edit`.
  *
- * Browsers and agents rewrite paths with the parts ``, `.` and `..`. In such names the slashes are encoded, too, which keeps
- * them as they are.
+ * Browsers and agents normalize paths with empty, `.` or `..` segments. To prevent this, the slashes in such names
+ * are also encoded.
  */
 export function encodeName(name: string, ending = ""): EncodedText {
   const parts = (name + ending).split("/");
@@ -38,28 +39,28 @@ export function encodeName(name: string, ending = ""): EncodedText {
   return { encoded: (isRewritten ? encoded : encoded.replaceAll("%2F", "/")) + ending };
 }
 
-/** A name as text; bytes that are none become `�`, as in answers of the API. */
+/** Returns a name for display. Invalid UTF-8 becomes `�`, as in API responses. */
 export function nameText(name: string): string {
   return name.replace(/[\udc80-\udcff]+/gu, (bytes) =>
     new TextDecoder().decode(Uint8Array.from(bytes, (byte) => byte.charCodeAt(0) - 0xdc00)),
   );
 }
 
-/** The folder of a key, or of another folder: with a slash at the end, or empty. */
+/** Returns the parent folder of a key or folder, with a trailing slash. The root folder is the empty string. */
 export function folderOf(name: string): string {
   return name.slice(0, name.lastIndexOf("/", name.length - 2) + 1);
 }
 
-/** What an address below `kv/` selects. */
+/** The folder and key that a URL below `kv/` selects. */
 export interface KeyPlace {
   folder: string;
-  /** The key that is open; `undefined`: none. */
+  /** The open key, if any. */
   key?: string;
-  /** A new key is being written. */
+  /** Whether the form for a new key is open. */
   isNew?: boolean;
 }
 
-/** Reads the address below `kv/`, with the paths of Consul's UI: `app/`, `app/color/edit`, `app/create`. */
+/** Parses the path below `kv/`. The paths are those of the Consul UI: `app/`, `app/color/edit` and `app/create`. */
 export function placeOf(encoded: string): KeyPlace {
   const [, before, verb] = /^(?:(.*)\/)?(edit|create)$/s.exec(encoded) ?? [];
   if (verb === "create")
@@ -69,26 +70,26 @@ export function placeOf(encoded: string): KeyPlace {
   return isKey ? { folder: folderOf(name), key: name } : { folder: name };
 }
 
-/** A row in the list of a folder. */
+/** A row in a folder listing. */
 export interface FolderEntry {
   name: string;
-  /** Without the folder. */
+  /** The name relative to the folder. */
   label: string;
   isFolder: boolean;
 }
 
-/** What is in a folder, folders first, from the names that `keys&separator=/` returns. */
+/** Builds a folder listing from the names that `keys&separator=/` returns. Subfolders come first. */
 export function entriesOf(folder: string, names: readonly string[]): FolderEntry[] {
   const depth = folder.split("/").length - 1;
   const entries = names.map((name): FolderEntry => {
-    // The API has replaced bytes of the folder that are not text; its slashes are still there.
+    // Strip the folder by segment count, because the API may have replaced invalid UTF-8 in the folder name.
     const label = name.split("/").slice(depth).join("/");
     return { name: folder + label, label, isFolder: label.endsWith("/") };
   });
   return entries.sort((a, b) => Number(b.isFolder) - Number(a.isFolder));
 }
 
-/** Number of keys in each folder below `folder`, from the names of all keys below it. */
+/** Counts the keys in each subfolder of `folder`. `names` lists all keys below `folder`. */
 export function countFolders(folder: string, names: readonly string[]): Map<string, number> {
   const depth = folder.split("/").length - 1;
   const counts = new Map<string, number>();
@@ -99,7 +100,7 @@ export function countFolders(folder: string, names: readonly string[]): Map<stri
   return counts;
 }
 
-/** A name as one word of a shell command. */
+/** Quotes a name, if necessary, so that it is a single shell word. */
 export function shellWord(name: string): string {
   return /^[\w@%+=:,./-]+$/.test(name) ? name : `'${name.replaceAll("'", "'\\''")}'`;
 }

@@ -18,22 +18,22 @@ import { LostRace } from "./lost-race";
 import { useUnsavedEditor } from "./unsaved-editor";
 import { mayWrite, useJsonChoice, ValueField } from "./value-field";
 
-/** Text that is being edited. */
+/** The user's edits to a value. */
 interface KeyDraft {
   text: string;
-  /** The record that the text comes from; `null`: the key had been deleted. */
+  /** The record that the edit is based on, or `null` if the key had been deleted. */
   base: KeyRecord | null;
-  /** It is written, but not read back yet. */
+  /** Whether the draft has been saved but the key has not been reloaded yet. */
   isSaved?: boolean;
 }
 
-/** One key: its value, its lock, and what can be done with it. */
+/** Shows the value and lock of a key, with actions to save, delete and download it. */
 export function KeyPanel({ name }: { name: string }) {
   const found = useResource<KeyRecord[]>(url`/v1/kv/${encodeName(name)}`, ["kv"]);
   const [draft, setDraft] = useState<KeyDraft>();
   const record = found.data?.[0];
   if (found.error?.kind === "not-found" && !draft) return <MissingKey name={name} />;
-  // A text that is not saved stays, even if its key has been deleted.
+  // Keep the editor and its unsaved text open even if the key has been deleted.
   const shown = record ?? (found.error?.kind === "not-found" ? null : undefined);
   return (
     <LoadedData of={{ ...found, data: shown }}>
@@ -182,7 +182,7 @@ function KeyEditor({ name, record, draft, setDraft, reload }: KeyEditorProps) {
   );
 }
 
-/** The flags of a record with all their digits. `undefined`: not known yet. */
+/** Returns the flags of a record as an exact decimal string, or `undefined` while they are loading. */
 function useExactFlags(path: string, record: KeyRecord | null): string | undefined {
   const [exact, setExact] = useState<{ index: number; flags: string }>();
   const index = record?.ModifyIndex ?? 0;
@@ -202,7 +202,7 @@ function useExactFlags(path: string, record: KeyRecord | null): string | undefin
   return exact?.index === index ? exact.flags : undefined;
 }
 
-/** The session that holds the lock of a key. */
+/** Shows the session that holds the lock on a key. */
 function LockFact({ id }: { id: string | undefined }) {
   const session = useResource<LockSession[]>(id && url`/v1/session/info/${id}`, ["sessions"]).data?.[0];
   if (!id) return <li>lock: none</li>;

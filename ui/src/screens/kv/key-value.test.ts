@@ -5,10 +5,10 @@ import { decodeValue, flagsOf, hexDump, isJsonValue } from "./key-value";
 
 const textOf = (value: string | Buffer) => decodeValue(Buffer.from(value).toString("base64")).text;
 
-test("only text that a field leaves as it is can be edited", () => {
+test("value is editable only if a text field would preserve it", () => {
   assert.equal(decodeValue(null).text, "");
   assert.equal(textOf("Grüße 🧵\n\tx"), "Grüße 🧵\n\tx");
-  // A mark at the beginning is part of the value.
+  // A leading byte order mark is part of the value.
   assert.equal(textOf("\ufeffa"), "\ufeffa");
   for (const value of [Buffer.from([0xff, 0xfe]), "a\0b", "a\rb", "a\r\nb\nc", "\x1b[0m"])
     assert.equal(textOf(value), undefined);
@@ -16,12 +16,12 @@ test("only text that a field leaves as it is can be edited", () => {
   assert.deepEqual([windows.text, windows.lineEnd], ["a\nb\n", "\r\n"]);
 });
 
-test("objects and lists count as JSON, single words do not", () => {
+test("objects and arrays count as JSON, but scalars do not", () => {
   assert.ok(isJsonValue('{ "text": "Sale" }') && isJsonValue(" [1]"));
   for (const text of ["12.50", "true", "{{ template }}", "[section]", ""]) assert.ok(!isJsonValue(text), text);
 });
 
-test("flags are exact, also behind a key with their name", () => {
+test("flags are parsed exactly, even when the key name contains 'Flags'", () => {
   assert.equal(
     flagsOf('[{"LockIndex":0,"Key":"a\\"Flags\\":1","Flags":18446744073709551615,"Value":null}]'),
     "18446744073709551615",
@@ -29,7 +29,7 @@ test("flags are exact, also behind a key with their name", () => {
   assert.equal(flagsOf('[\n  {\n    "Flags": 7'), "7");
 });
 
-test("bytes are shown in rows of 16", () => {
+test("hex dump has 16 bytes per row", () => {
   const [first, second, ...rest] = hexDump(Uint8Array.from([0, 65, ...new Array<number>(15).fill(255)])).split("\n");
   assert.equal(first, `0000  00 41${" ff".repeat(14)}  ·A${"·".repeat(14)}`);
   assert.match(second ?? "", /^0010 {2}ff {47}·$/);

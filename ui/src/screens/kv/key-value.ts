@@ -1,11 +1,11 @@
-/** Values of keys: text that can be edited without a loss, or bytes. */
+/** Decodes KV values either as text that can be edited without loss or as raw bytes. */
 
-/** `GET /v1/kv/KEY` */
+/** An element of the response of `GET /v1/kv/KEY`. */
 export interface KeyRecord {
   Key: string;
-  /** In base64; `null`: empty. */
+  /** Base64-encoded value, or `null` if the value is empty. */
   Value: string | null;
-  /** Inexact above 2^53: see {@link flagsOf}. */
+  /** Flags of the key. Values above 2^53 are rounded, so use {@link flagsOf} for the exact value. */
   Flags: number;
   LockIndex: number;
   /** Id of the session that holds the lock. */
@@ -16,9 +16,12 @@ export interface KeyRecord {
 
 export interface KeyValue {
   bytes: Uint8Array<ArrayBuffer>;
-  /** With `\n` at the ends of lines, as text fields have it; `undefined`: these bytes are not text, or a field would change them. */
+  /**
+   * The value as text, with LF line endings as in a text field. It is `undefined` if the bytes are not text or if a
+   * text field would alter them.
+   */
   text?: string;
-  /** Ends of lines in the value. */
+  /** The line ending that the stored value uses. */
   lineEnd: "\n" | "\r\n";
 }
 
@@ -36,7 +39,10 @@ export function decodeValue(base64: string | null): KeyValue {
   return { bytes, lineEnd, ...(isText && { text: plain }) };
 }
 
-/** Whether a value was written as JSON, and should remain so. Single words and numbers are JSON by accident. */
+/**
+ * Returns whether a value is a JSON object or array. Scalars are excluded because they are often valid JSON only by
+ * accident.
+ */
 export function isJsonValue(text: string): boolean {
   try {
     return /^\s*[[{]/.test(text) && JSON.parse(text) !== undefined;
@@ -45,14 +51,14 @@ export function isJsonValue(text: string): boolean {
   }
 }
 
-/** The flags in the text of an answer. As numbers of JavaScript, they would be rounded above 2^53. */
+/** Extracts the flags from the raw response text, because JavaScript numbers are rounded above 2^53. */
 export function flagsOf(answer: string): string {
   return /"Flags":\s*(\d+)/.exec(answer)?.[1] ?? "0";
 }
 
 const ROW_BYTES = 16;
 
-/** Bytes as offsets, hexadecimal numbers and characters. */
+/** Formats bytes as a hex dump with offsets and printable characters. */
 export function hexDump(bytes: Uint8Array, bytesMax = 4_096): string {
   const rows: string[] = [];
   for (let start = 0; start < Math.min(bytes.length, bytesMax); start += ROW_BYTES) {

@@ -1,16 +1,16 @@
 import { Difference } from "../../components/code";
 
 interface LostRaceProps {
-  /** Such as "key". */
+  /** Name of the record type, such as "key". */
   noun: string;
-  /** The version of now; `null`: it was deleted. */
+  /** The currently stored version, or `null` if the record was deleted. */
   theirs: string | null;
   mine: string;
   onKeep: () => void;
   onDiscard: () => void;
 }
 
-/** A record was changed while the user edited it: the difference between both versions, and a choice. */
+/** Shown when a record changed while the user was editing it. Displays a diff and lets the user choose a version. */
 export function LostRace({ noun, theirs, mine, onKeep, onDiscard }: LostRaceProps) {
   const isDeleted = theirs === null;
   return (

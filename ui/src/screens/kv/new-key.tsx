@@ -11,7 +11,7 @@ import { encodeName, nameText } from "./key-name";
 import { useUnsavedEditor } from "./unsaved-editor";
 import { mayWrite, useJsonChoice, ValueField } from "./value-field";
 
-/** Writes a key that does not exist yet. */
+/** Form for creating a key. */
 export function NewKey({ folder }: { folder: string }) {
   const [label, setLabel] = useState("");
   const [text, setText] = useState("");
@@ -69,7 +69,7 @@ export function NewKey({ folder }: { folder: string }) {
   );
 }
 
-/** Names that could not be read back, or that the agent refuses. */
+/** Returns an error message for a name that could not be read back or that the agent would reject. */
 function nameProblem(label: string): string | undefined {
   if (/(^|\/)\.\.?(\/|$)/.test(label)) return "A part of the name cannot be . or ..";
   return /^ | $/.test(label) ? "A name cannot begin or end with a space" : undefined;

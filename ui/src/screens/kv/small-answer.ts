@@ -2,18 +2,21 @@ import { useEffect, useState } from "preact/hooks";
 
 import { requestHeaders } from "../../core/api";
 
-/** Longer answers are not read to their end. */
+/** Maximum response length. Reading is aborted for longer responses. */
 const CHARS_MAX = 4_000_000;
-/** Between a change and the next read. */
+/** Delay between a change and the next fetch. */
 const PAUSE_MILLIS = 900;
 
 interface SmallAnswer<T> {
-  /** `undefined`: it is not known yet, or too long. */
+  /** The response, or `undefined` if it is still loading, too long or could not be read. */
   data: T | undefined;
   isTooLong: boolean;
 }
 
-/** Reads an answer that is useful, but may be too long, such as the names of all keys; again when `version` changes. */
+/**
+ * Fetches an optional response that may be too large, such as the list of all keys. Fetches again when `version`
+ * changes.
+ */
 export function useSmallAnswer<T>(path: string | undefined, version: number): SmallAnswer<T> {
   const [answer, setAnswer] = useState<{ path: string; data: T | undefined }>();
   const known = answer?.path === path ? answer : undefined;
@@ -40,7 +43,7 @@ export function useSmallAnswer<T>(path: string | undefined, version: number): Sm
 async function readSmall<T>(path: string, signal: AbortSignal): Promise<T | undefined> {
   try {
     const response = await fetch(path, { headers: requestHeaders(), signal, cache: "no-store" });
-    // There are no keys.
+    // The KV API returns 404 if there are no keys.
     if (response.status === 404) return [] as T;
     if (!response.ok || !response.body) return undefined;
     const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();

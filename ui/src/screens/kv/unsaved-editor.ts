@@ -3,8 +3,8 @@ import { useEffect, useState } from "preact/hooks";
 import { navigate, useUnsavedText } from "../../core/router";
 
 /**
- * Requires a confirmation before the user leaves unsaved text, as `useUnsavedText`. The returned function shows another address
- * after a save: it needs no confirmation.
+ * Prompts before the user leaves with unsaved text, like `useUnsavedText`. Returns a function that navigates
+ * without the prompt, for use after a save.
  */
 export function useUnsavedEditor(isUnsaved: boolean): (href: string) => void {
   const [target, setTarget] = useState("");

@@ -8,12 +8,12 @@ interface ValueFieldProps {
   text: string;
   onInput: (text: string) => void;
   isReadOnly?: boolean;
-  /** Whether the text is checked as JSON. */
+  /** Whether the text is validated as JSON. */
   isJson: boolean;
   onJson: (isJson: boolean) => void;
 }
 
-/** The text of a value, with the position of the first error if it is JSON. */
+/** Editor for a KV value. In JSON mode, it shows the position of the first syntax error. */
 export function ValueField({ text, onInput, isReadOnly, isJson, onJson }: ValueFieldProps) {
   const rows = Math.min(24, Math.max(5, text.split("\n", 24).length + 1));
   return (
@@ -26,13 +26,13 @@ export function ValueField({ text, onInput, isReadOnly, isJson, onJson }: ValueF
   );
 }
 
-/** Whether a text is checked as JSON: as its value was written, unless the user chooses. */
+/** Holds the state of the JSON checkbox. It follows `isJsonValue` until the user changes it. */
 export function useJsonChoice(isJsonValue: boolean): [boolean, (isJson: boolean) => void] {
   const [choice, setChoice] = useState<boolean>();
   return [choice ?? isJsonValue, setChoice];
 }
 
-/** Asks before text with an error is saved as JSON. */
+/** Prompts for confirmation if `isJson` is set and the text is invalid JSON. Returns whether to save. */
 export async function mayWrite(text: string, isJson: boolean): Promise<boolean> {
   const problem = isJson ? jsonProblem(text) : undefined;
   if (!problem) return true;

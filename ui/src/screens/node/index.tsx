@@ -34,7 +34,7 @@ function NodeScreen({ parameters: { name = "", tab } }: ScreenProps) {
   const node = useResource<NodeSummary>(url`/v1/internal/ui/node/${name}`, ["nodes", "services", "checks"], {
     atMostEveryMillis: 1_000,
   });
-  // The topic of the traffic comes every 5 seconds: suspicions do not last longer.
+  // Also refresh on the `traffic` topic, which fires every 5 seconds, to catch short-lived gossip suspicions.
   const members = useResource<PoolMember[]>(url`/v1/agent/members?why&filter=${`Name == ${JSON.stringify(name)}`}`, [
     "nodes",
     "traffic",
@@ -99,7 +99,7 @@ function NodeParts({
   const history = useCheckHistory(Node);
   const proxies = useResource<ProxyReport>("/v1/internal/ui/proxies", ["proxies"]).data?.Proxies;
   const instances = useMemo(() => instancesOf(node, proxies ?? []), [node, proxies]);
-  // An alias check repeats the state of an instance.
+  // Skip alias checks, which only mirror the status of an instance.
   const checks = Checks.filter((check) => check.Type !== "alias");
   const tabs: NodeTab[] = [
     {

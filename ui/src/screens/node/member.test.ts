@@ -12,14 +12,14 @@ const member = (Status: number, more: object = {}): PoolMember => ({
   Why: { ...why, ...more },
 });
 
-test("durations have several units", () => {
+test("durations with several units are parsed", () => {
   assert.equal(parseDuration("1h2m3.5s"), 3_723_500);
   assert.equal(parseDuration("250ms"), 250);
   assert.equal(parseDuration("-500µs"), -0.5);
   assert.equal(parseDuration(""), 0);
 });
 
-test("the state of a node names those that suspect it", () => {
+test("member state names the nodes that suspect it", () => {
   const AccusedBy = [
     { Node: "s1", Ago: "1s" },
     { Node: "n2", Ago: "2s" },
@@ -39,19 +39,19 @@ test("the state of a node names those that suspect it", () => {
   assert.equal(memberState(undefined, false).isGone, true);
 });
 
-test("other programs have the version of Consul", () => {
+test("Consul version is shown for agents that are not weft", () => {
   assert.equal(agentVersion(member(1)), "0.1.0");
   assert.equal(agentVersion({ ...member(1), Tags: { build: "1.21.4:abcdef" } }), "1.21.4");
 });
 
-test("round trips are estimated from coordinates, the nearest node first", () => {
+test("round-trip times are estimated from coordinates and sorted by distance", () => {
   const node = (Node: string, x: number, Adjustment = 0): NodeCoordinate => ({
     Node,
     Coord: { Vec: [x, 0], Height: 0.001, Adjustment },
   });
   const nodes = [node("a", 0), node("b", 0.01), node("c", 0.003), node("d", 0, -1)];
   const found = roundTrips("a", nodes)?.map(({ node, millis }) => `${node} ${millis.toFixed(1)}`);
-  // An adjustment that leads below zero does not count.
+  // The adjustment is ignored if it would make the estimate negative.
   assert.deepEqual(found, ["d 2.0", "c 5.0", "b 12.0"]);
   assert.equal(roundTrips("x", nodes), undefined);
 });

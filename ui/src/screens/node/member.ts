@@ -1,18 +1,18 @@
-/** What the gossip pool of this agent knows about a node. */
+/** Describes the state of a node in this agent's gossip pool. */
 import { duration, names } from "../../core/format";
 
-/** A row of `/v1/agent/members?why`. */
+/** An element of the response of `/v1/agent/members?why`. */
 export interface PoolMember {
   Name: string;
-  /** 1 alive, 2 leaving, 3 left, 4 failed. */
+  /** Gossip status: 1 is alive, 2 is leaving, 3 is left and 4 is failed. */
   Status: number;
   Tags: Readonly<Record<string, string>>;
   Why?: MemberDiagnosis;
 }
 
-/** Durations are texts such as `1m2.5s`. */
+/** Details of a member's gossip state. Durations are strings such as `1m2.5s`. */
 interface MemberDiagnosis {
-  /** How long it has had its state. */
+  /** Time since the member entered its current state. */
   Since: string;
   Suspected: boolean;
   AccusedBy: readonly { Node: string; Ago: string }[];
@@ -24,26 +24,29 @@ interface MemberDiagnosis {
 }
 
 export interface MemberState {
-  /** One of `StatusMark`. */
+  /** A `StatusMark` status. */
   status: string;
   text: string;
-  /** It does not come back by itself, so it can be removed. */
+  /** Whether the node has failed, has left or has no agent, and can therefore be removed. */
   isGone: boolean;
 }
 
 const UNITS: Record<string, number> = { h: 3_600_000, m: 60_000, s: 1_000, ms: 1, µs: 0.001, ns: 0.000_001 };
 
-/** Milliseconds of a duration such as `1h2m3.5s` or `245µs`. */
+/** Parses a duration such as `1h2m3.5s` or `245µs` into milliseconds. */
 export function parseDuration(text: string): number {
   const parts = [...text.matchAll(/([\d.]+)(ms|µs|ns|h|m|s)/g)];
   const sum = parts.reduce((total, [, value, unit]) => total + Number(value) * (UNITS[unit ?? ""] ?? 0), 0);
   return text.startsWith("-") ? -sum : sum;
 }
 
-/** A difference of the clocks that makes logs and certificates confusing. */
+/** Clock skew above this limit causes a warning, because it affects log timestamps and certificate validity. */
 const CLOCK_MILLIS_MAX = 2_000;
 
-/** The state of a node in one sentence. `hadAgent`: the servers have watched an agent there. */
+/**
+ * Describes the state of a node in one sentence. `hadAgent` is true if the node has an agent health check in the
+ * catalog.
+ */
 export function memberState(member: PoolMember | undefined, hadAgent: boolean): MemberState {
   if (!member)
     return {
@@ -78,7 +81,7 @@ export function memberState(member: PoolMember | undefined, hadAgent: boolean): 
   return { status: "alive", text: `alive${since}`, isGone: false };
 }
 
-/** Version of weft on a node; of other programs, that of Consul. */
+/** Returns the weft version of a member, or the Consul version if the member does not run weft. */
 export function agentVersion({ Tags }: PoolMember): string {
   return /weft-(.+)$/.exec(Tags.build ?? "")?.[1] ?? Tags.build?.split(":")[0] ?? "";
 }

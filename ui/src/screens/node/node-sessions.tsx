@@ -16,7 +16,7 @@ interface LockSession {
   ServiceChecks: readonly { ID: string }[] | null;
 }
 
-/** Sessions of a node, which hold locks of the key/value store, and what ends them. */
+/** Lists the lock sessions of a node and the conditions that end them. */
 export function NodeSessions({ node }: { node: string }) {
   const sessions = useResource<LockSession[]>(url`/v1/session/node/${node}`, ["sessions"]);
   const missing = useMissingRight("session:write", node);

@@ -8,8 +8,8 @@ import { useWrite } from "../../core/use-write";
 import type { NodeSummary } from "../../data/catalog";
 
 /**
- * Removes a node that is gone, with its services and checks. Running agents would register themselves again, so it is
- * not offered for them.
+ * Removes a node that has failed or left, along with its services and checks. The button is not offered for running
+ * agents, because they would register again.
  */
 export function RemoveNodeButton({ node: { Node, Services }, hasAgent }: { node: NodeSummary; hasAgent: boolean }) {
   const missing = useMissingRight(hasAgent ? "operator:write" : "node:write", hasAgent ? "" : Node);
@@ -17,7 +17,7 @@ export function RemoveNodeButton({ node: { Node, Services }, hasAgent }: { node:
   const remove = async () => {
     const text = `${Services.length > 0 ? `${count(Services.length, "service instance")} and all checks` : "Its checks"} disappear from the catalog, too. ${hasAgent ? "If its agent starts again, it comes back." : ""}`;
     if (!(await ask({ title: `Remove ${Node}?`, text, yes: "Remove", isDangerous: true }))) return;
-    // Without `prune`: the servers remove the node from the catalog when they see that it has left.
+    // `prune` is not needed, because the servers deregister a node once it has left.
     const result = hasAgent
       ? await write.run("PUT", url`/v1/agent/force-leave/${Node}`)
       : await write.run("PUT", "/v1/catalog/deregister", { body: { Node } });

@@ -5,7 +5,7 @@ import { useResource } from "../../core/resource";
 import { link } from "../../core/router";
 import { roundTrips, type NodeCoordinate, type RoundTrip } from "./round-trips";
 
-/** How far other nodes are from this one. */
+/** Shows the estimated round-trip times from this node to the other nodes. */
 export function RoundTripTable({ node }: { node: string }) {
   const coordinates = useResource<NodeCoordinate[]>("/v1/coordinate/nodes", ["nodes"], { atMostEveryMillis: 60_000 });
   return (

@@ -1,6 +1,6 @@
 /** Round-trip times between nodes, estimated from their network coordinates. */
 
-/** A row of `/v1/coordinate/nodes`; times are in seconds. */
+/** An element of the response of `/v1/coordinate/nodes`. Times are in seconds. */
 export interface NodeCoordinate {
   Node: string;
   Coord: { Vec: readonly number[]; Height: number; Adjustment: number };
@@ -18,7 +18,10 @@ export interface RoundTrip {
   millis: number;
 }
 
-/** From one node to all others, the nearest first; `undefined`: it has no coordinate. */
+/**
+ * Returns the round-trip times from one node to all others, nearest first, or `undefined` if the node has no
+ * coordinate.
+ */
 export function roundTrips(name: string, nodes: readonly NodeCoordinate[]): RoundTrip[] | undefined {
   const from = nodes.find((node) => node.Node === name);
   const others = nodes.filter((node) => node !== from);

@@ -16,11 +16,11 @@ import { FilterSelect, useChosen } from "../services/filter-select";
 interface NodeRow {
   node: NodeSummary;
   status: string;
-  /** Its server role: `leader` or `server`; empty: none. */
+  /** `leader` or `server`, or empty if the node is not a server. */
   role: string;
-  /** Of its agent; empty: it has none, or it is not known yet. */
+  /** Agent version. It is empty if the node has no agent or the version is not known yet. */
   version: string;
-  /** Services without their proxies. */
+  /** Service names, excluding sidecar proxies. */
   services: string[];
 }
 
@@ -63,7 +63,7 @@ function rowOf(node: NodeSummary, autopilot: AutopilotState | undefined, version
 
 function NodeTable({ rows }: { rows: readonly NodeRow[] }) {
   const versions = useChosen("version");
-  // Consul's UI has the beginning of the version in the address.
+  // Match by prefix, because Consul UI URLs contain only the leading part of the version.
   const chosen = rows.filter(
     (row) => versions.length === 0 || versions.some((version) => `${row.version}.`.startsWith(`${version}.`)),
   );
@@ -73,7 +73,7 @@ function NodeTable({ rows }: { rows: readonly NodeRow[] }) {
     (row) => row.status,
   );
   const byName = (a: NodeRow, b: NodeRow) => a.node.Node.localeCompare(b.node.Node, "en", { numeric: true });
-  // An alias check repeats the state of an instance.
+  // Skip alias checks, which only mirror the status of an instance.
   const failing = ({ node }: NodeRow) =>
     node.Checks.filter((check) => check.Status !== "passing" && check.Type !== "alias").map((check) => check.Name);
   const columns: TableColumn<NodeRow>[] = [

@@ -13,11 +13,11 @@ import { subjectHref } from "../../data/use-findings";
 import { Consequences } from "../diagnostics/consequences";
 import { RemedyText } from "../diagnostics/remedy";
 
-/** Further causes are listed in one line each: none is hidden. */
+/** Maximum number of findings shown as cards. The remaining findings are shown in one line each. */
 const CARDS_MAX = 6;
 const CONSEQUENCES_MAX = 4;
 
-/** The agents' findings. `calls`: tells where a button "Allow…" makes sense. */
+/** Lists the findings that the agents report. `calls` determines which findings get an "Allow…" button. */
 export function AttentionList({ findings, calls }: { findings: readonly GroupedFinding[]; calls: readonly CallRow[] }) {
   useAnnouncedProblems(findings);
   const { current, handlers } = useStillFindings(findings);
@@ -88,8 +88,8 @@ interface ShownFinding extends GroupedFinding {
 }
 
 /**
- * Keeps the places of the entries while the pointer or the focus is on the list, so that no button moves away from a click.
- * What is no longer reported stays until then, and new entries come last.
+ * Keeps the entries in place while the list is hovered or focused, so that buttons do not move under the pointer.
+ * Resolved findings stay in the list during that time, and new findings are appended.
  */
 function useStillFindings(findings: readonly GroupedFinding[]) {
   const [isHeld, setHeld] = useState(false);
@@ -109,7 +109,7 @@ function useStillFindings(findings: readonly GroupedFinding[]) {
   };
 }
 
-/** Reads out problems that are new since the page was opened. */
+/** Announces problems to screen readers if they appear after the page was opened. */
 function useAnnouncedProblems(findings: readonly GroupedFinding[]): void {
   const known = useRef<Set<string> | undefined>(undefined);
   useEffect(() => {

@@ -9,10 +9,10 @@ import { useCanaries } from "../canary/canary";
 import { isActive } from "../canary/canary-status";
 import { isUnhealthy } from "../diagnostics/server-rows";
 
-/** A change that is younger may still be on its way. */
+/** A proxy that lags by less than this time is still considered up to date. */
 const APPLYING_MILLIS = 5_000;
 
-/** One line about the cluster. What the token may not read is left out. */
+/** Returns the items of the cluster summary line. Items that the token may not read are omitted. */
 export function useClusterFacts(): ComponentChildren[] {
   const autopilot = useResource<AutopilotState>(
     "/v1/operator/autopilot/state",
@@ -51,7 +51,7 @@ export function useClusterFacts(): ComponentChildren[] {
   ];
 }
 
-/** `2 of 3 servers`, `1 server`. */
+/** Formats a count such as `2 of 3 servers` or `1 server`. */
 function shareOf(part: number, all: number, one: string, many: string) {
   return (
     <>

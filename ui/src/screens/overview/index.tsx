@@ -19,7 +19,7 @@ import { AttentionList } from "./attention-list";
 import { useClusterFacts } from "./cluster-facts";
 import "./overview.css";
 
-/** The traffic page shows more. */
+/** Size limits for the overview's graph and table. The traffic page shows more. */
 const FOLD = { max: 60 };
 const CALLS_MAX = 25;
 const NO_SERVICES: readonly ServiceSummary[] = [];
@@ -52,7 +52,7 @@ function TrafficMap({
   traffic: ObservedTraffic;
   services: readonly ServiceSummary[] | undefined;
 }) {
-  // The same element is not drawn again.
+  // Memoize the element so that the graph is rendered only when its data changes.
   const graph = useMemo(
     () => services && <TrafficGraph rows={rows} services={services} fold={FOLD} />,
     [rows, services],

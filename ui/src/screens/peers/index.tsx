@@ -7,7 +7,7 @@ import { count, names } from "../../core/format";
 import { useResource } from "../../core/resource";
 import type { ScreenDefinition } from "../screen";
 
-/** A row of `GET /v1/peerings`, as far as the screen shows it. */
+/** The fields of a `GET /v1/peerings` element that this screen uses. */
 interface Peering {
   Name: string;
   State: string;
@@ -24,7 +24,7 @@ interface Peering {
 const STATUSES: Record<string, string> = { ACTIVE: "passing", FAILING: "critical", TERMINATED: "warning" };
 
 function PeersScreen() {
-  // Nothing announces the state of a connection to pages.
+  // There is no change event for peering state, so refresh on service and leader events.
   const peerings = useResource<Peering[]>("/v1/peerings", ["services", "leader"], { atMostEveryMillis: 5_000 });
   return (
     <Page title="Peers" facts={peerings.data && [count(peerings.data.length, "cluster")]}>

@@ -67,7 +67,7 @@ function proxyFacts(rows: readonly ProxyRow[]) {
   ];
 }
 
-/** 0: it has no certificate. */
+/** Returns the earliest expiry of a proxy's certificates, or 0 if it has none. */
 const firstExpiry = (proxy: ObservedProxy) => expiriesOf(proxy).sort((a, b) => a - b)[0] ?? 0;
 
 function ProxyTable({ rows }: { rows: readonly ProxyRow[] }) {

@@ -30,7 +30,7 @@ test("a proxy with the latest configuration has no findings", () => {
   assert.equal(proxyStatus([]), "passing");
 });
 
-test("the worst comes first", () => {
+test("critical findings are listed before warnings", () => {
   const Problems = [
     { Reason: "proxy.tracing", Detail: "the collector is unknown", Severity: "warning" },
     { Reason: "proxy.listen", Detail: "cannot listen", Severity: "critical" },
@@ -43,20 +43,20 @@ test("the worst comes first", () => {
   ]);
 });
 
-test("why a proxy is behind: its process, or its agent", () => {
+test("lag finding distinguishes a lagging proxy from a lagging agent", () => {
   const text = (more: Partial<ObservedProxy>) =>
     proxyFindings(proxy({ BehindMillis: 8_000, ...more }), 1_000)[0]?.text ?? "";
   assert.match(text({ AppliedIndex: 7 }), /wants index 9, and has 7/);
   assert.match(text({ SettledIndex: 8 }), /only up to index 8/);
 });
 
-test("other programs report neither certificates nor intentions", () => {
+test("certificate and intention findings apply only to weft proxies", () => {
   assert.deepEqual(shorts({ CarriedBy: "envoy", LeafExpiresMillis: 0, IntentionsKnown: false }), []);
   assert.deepEqual(shorts({ LeafExpiresMillis: 0 }), ["no certificate"]);
   assert.deepEqual(shorts({ LeafExpiresMillis: 999 }), ["certificate expired"]);
 });
 
-test("versions are counted, the most frequent first", () => {
+test("versions are counted and sorted by frequency", () => {
   assert.deepEqual(
     versionCounts([
       proxy({ Version: "0.1.0" }),

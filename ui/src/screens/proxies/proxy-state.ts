@@ -1,21 +1,21 @@
-/** What a proxy reports about itself, as sentences: whether it does what it should, and why not. */
+/** Derives findings (problems and their remedies) from the state that a proxy reports. */
 import { duration } from "../../core/format";
 import type { ObservedProxy } from "../../data/observations";
 
 export interface ProxyFinding {
   status: "critical" | "warning";
-  /** For lists, such as `8 s behind`. */
+  /** Short text for lists, such as `8 s behind`. */
   short: string;
   text: string;
   remedy?: string;
-  /** As `weft explain` knows it. */
+  /** Reason code, as accepted by `weft explain`. */
   reason?: string;
 }
 
-/** A change that is younger may still be on its way. */
+/** A proxy that lags by less than this time is still considered up to date. */
 const APPLYING_MILLIS = 5_000;
 
-/** Everything that is wrong with a proxy, the worst first. */
+/** Returns all problems of a proxy, most severe first. */
 export function proxyFindings(proxy: ObservedProxy, now = Date.now()): ProxyFinding[] {
   const isOwn = proxy.CarriedBy === "";
   const findings = proxy.Problems.map(({ Severity, Detail, Reason }): ProxyFinding => ({
@@ -24,7 +24,7 @@ export function proxyFindings(proxy: ObservedProxy, now = Date.now()): ProxyFind
     text: Detail,
     reason: Reason,
   }));
-  // Other programs report neither certificates nor intentions, and mesh gateways have no certificate.
+  // Third-party proxies report neither certificates nor intentions, and mesh gateways have no certificate.
   if (isOwn && proxy.LeafExpiresMillis !== undefined && proxy.LeafExpiresMillis < now)
     findings.push(certificateFinding(proxy));
   if (isOwn && !proxy.IntentionsKnown) {
@@ -74,7 +74,7 @@ export function proxyStatus(findings: readonly ProxyFinding[]): string {
   return findings[0]?.status ?? "passing";
 }
 
-/** Versions with the number of their proxies, the most frequent first. */
+/** Returns the number of proxies per version, most frequent first. */
 export function versionCounts(proxies: readonly ObservedProxy[]): [version: string, count: number][] {
   const counts = new Map<string, number>();
   for (const { Version } of proxies) if (Version) counts.set(Version, (counts.get(Version) ?? 0) + 1);

@@ -14,7 +14,7 @@ import { RemedyText } from "../diagnostics/remedy";
 import type { ScreenProps } from "../screen";
 import { proxyFindings } from "./proxy-state";
 
-/** One proxy: what it does, why it does not do more, and its configuration. */
+/** Shows the state, problems, upstreams and configuration of a proxy. */
 export function ProxyScreen({ parameters: { node = "", id = "" } }: ScreenProps) {
   const report = useResource<ProxyReport>("/v1/internal/ui/proxies", ["proxies"]);
   const proxy = report.data?.Proxies.find((proxy) => proxy.Node === node && proxy.ID === id);
@@ -145,7 +145,7 @@ interface ProxyPlan {
   Before: unknown;
 }
 
-/** Only the agent that runs a proxy has its configuration. */
+/** Shows the configuration of a proxy. It is available only from the agent that runs the proxy. */
 function ProxyConfiguration({ proxy }: { proxy: ObservedProxy }) {
   const isHere = proxy.Node.toLowerCase() === settings.node.toLowerCase() && proxy.CarriedBy === "";
   const plan = useResource<ProxyPlan>(isHere ? url`/v1/agent/connect/proxies/config/${proxy.ID}` : undefined, [

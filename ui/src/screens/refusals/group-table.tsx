@@ -13,7 +13,7 @@ interface GroupTableProps {
   onChoose: (key: string) => void;
 }
 
-/** Who is refused by whom, and why. */
+/** Lists refused and failed requests, grouped by call and cause. */
 export function GroupTable({ groups, chosen, onChoose }: GroupTableProps) {
   const columns: TableColumn<RequestGroup>[] = [
     {

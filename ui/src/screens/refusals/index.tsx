@@ -68,7 +68,7 @@ const NO_REFUSALS = {
   command: "weft explain call web db",
 };
 
-/** The causes, and below them the requests: all, or those of one cause. */
+/** Shows the table of causes and, below it, either all requests or those of the selected cause. */
 function RefusalLists({ rows }: { rows: readonly RefusedRequest[] }) {
   const [group, setGroup] = useParameter("cause");
   const [opened, setOpened] = useState<RefusedRequest>();

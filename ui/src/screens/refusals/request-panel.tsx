@@ -19,10 +19,10 @@ import {
   tookText,
 } from "./requests";
 
-/** All that a proxy has recorded of a request, with what can be done about it. */
+/** Shows the recorded details of a request and the available actions. */
 export function RequestPanel({ request, onClose }: { request: RefusedRequest; onClose: () => void }) {
   const { Source: source, Destination: destination } = request;
-  // Dialogs open above each other; two of them would hide what they are about.
+  // Close this panel before opening another dialog, because stacked dialogs would hide the page.
   const instead = (open: () => void) => () => {
     onClose();
     open();

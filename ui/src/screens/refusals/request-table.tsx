@@ -6,12 +6,12 @@ import { isTrouble, requestName, tookText } from "./requests";
 
 interface RequestTableProps {
   rows: readonly RefusedRequest[];
-  /** All of them are of this call, such as `web → db`. */
+  /** Name of the call that all rows belong to, such as `web → db`, or `undefined` if no call is selected. */
   call: string | undefined;
   onOpen: (request: RefusedRequest) => void;
 }
 
-/** Recorded requests, newest first. Each one opens its details. */
+/** Lists recorded requests, newest first. Clicking a request opens its details. */
 export function RequestTable({ rows, call, onOpen }: RequestTableProps) {
   const columns: TableColumn<RefusedRequest>[] = [
     {

@@ -36,7 +36,7 @@ const denied = request({
 const broken = request({ Status: 500 });
 const lost = request({ Method: "", Path: "", Status: 0, Reason: "proxy.connect", Detail: "db cannot be reached: " });
 
-test("what became of a request", () => {
+test("requests are classified by outcome", () => {
   assert.deepEqual([denied, broken, lost, { ...denied, Audited: true }, request({})].map(kindOf), [
     "refused",
     "failed",
@@ -48,7 +48,7 @@ test("what became of a request", () => {
   assert.equal(requestName(lost), "Connection");
 });
 
-test("the cause is the agent's, and none is deduced from a rule or a status", () => {
+test("cause comes from the agent and is not inferred from the rule or status", () => {
   const allowed = { ...broken, Rule: "web => db" };
   assert.equal(
     causeOf({ ...allowed, Cause: "the application answered with status 500" }),
@@ -57,11 +57,11 @@ test("the cause is the agent's, and none is deduced from a rule or a status", ()
   assert.deepEqual(new Set([allowed, denied, lost].map(causeOf)), new Set(["The agent has reported no cause"]));
 });
 
-test("only named services can be allowed", () => {
+test("only intention refusals between named services can be allowed", () => {
   assert.deepEqual([denied, broken, { ...denied, Destination: "hidden" }].map(isAllowable), [true, false, false]);
 });
 
-test("refusals come before failures, and requests without a record count", () => {
+test("refusals are sorted before failures, and counts include skipped requests", () => {
   const groups = groupRequests([broken, broken, broken, denied, { ...denied, Path: "/b", Skipped: 7 }]);
   assert.deepEqual(
     groups.map(({ latest, count }) => [latest.Status, count]),
@@ -72,7 +72,7 @@ test("refusals come before failures, and requests without a record count", () =>
   );
 });
 
-test("an explicit deny is not offered for repair", () => {
+test("request refused by an explicit deny is not offered for allowing", () => {
   const explicit = { ...denied, Rule: "web => db" };
   assert.deepEqual(
     [kindOf(explicit), isAllowable(explicit), isAllowable({ ...explicit, Audited: true })],

@@ -1,11 +1,14 @@
-/** Requests that proxies have recorded: what became of them, in words, and groups of those with the same cause. */
+/** Classifies, describes and groups the requests that proxies have recorded. */
 import type { IconKind } from "../../components/icon";
 import { latency, sentence } from "../../core/format";
 import { isService } from "../../data/call-names";
 import type { RefusedRequest } from "../../data/observations";
 import { isExplicitlyDenied, lacksIntention } from "../../data/refusal-reasons";
 
-/** `audited`: passed, but would be refused without audit mode. `denied`: refused by an explicit deny. */
+/**
+ * Outcome of a request. `audited` means that it passed only because of audit mode. `denied` means that an explicit
+ * deny intention refused it.
+ */
 export type RequestKind = "refused" | "failed" | "audited" | "denied" | "answered";
 
 export const KINDS: Readonly<Record<RequestKind, { icon: IconKind }>> = {
@@ -26,19 +29,19 @@ export function kindOf(request: RefusedRequest): RequestKind {
 
 export const isTrouble = (request: RefusedRequest) => !["answered", "denied"].includes(kindOf(request));
 
-/** A new intention would let it pass. */
+/** Returns whether adding an intention would allow the request. */
 export function isAllowable(request: RefusedRequest): boolean {
   return lacksIntention(request) && isService(request.Source) && isService(request.Destination);
 }
 
-/** "Why?" needs the id of the request, or two services. */
+/** Returns whether "Why?" can explain the request, which requires a request id or two named services. */
 export const isExplainable = ({ RequestID, Source, Destination }: RefusedRequest) =>
   RequestID !== "" || (isService(Source) && isService(Destination));
 
-/** `GET /items/7`; connections without HTTP have neither method nor path. */
+/** Returns a label such as `GET /items/7`, or `Connection` for non-HTTP traffic. */
 export const requestName = ({ Method, Path }: RefusedRequest) => `${Method} ${Path}`.trim() || "Connection";
 
-/** What became of it: `Refused with status 403`. */
+/** Describes the outcome of a request, such as `Refused with status 403`. */
 export function outcomeOf(request: RefusedRequest): string {
   const status = request.Status > 0 ? ` with status ${request.Status}` : "";
   return {
@@ -50,11 +53,11 @@ export function outcomeOf(request: RefusedRequest): string {
   }[kindOf(request)];
 }
 
-/** How long it took; empty: not known. */
+/** Formats the duration of a request. Returns an empty string if it is unknown. */
 export const tookText = ({ TookMicros }: RefusedRequest) =>
   TookMicros > 0 ? latency(Math.max(0.1, TookMicros / 1_000)) : "";
 
-/** Why it was refused or failed, in the agent's words. Neither the rule nor the status tells that. */
+/** Returns the cause that the agent reported. The cause cannot be inferred from the rule or the status. */
 export const causeOf = ({ Cause }: RefusedRequest) => (Cause ? sentence(Cause) : "The agent has reported no cause");
 
 const PROGRESS: Readonly<Record<string, string>> = {
@@ -64,7 +67,7 @@ const PROGRESS: Readonly<Record<string, string>> = {
   last_byte: "the last byte of the response",
 };
 
-/** How far it got; empty: not as far as a connection. */
+/** Describes the last stage that the request reached. Returns an empty string if no connection was established. */
 export const progressOf = ({ Progress = "" }: RefusedRequest) => PROGRESS[Progress] ?? Progress;
 
 /** Requests of the same call with the same outcome. */
@@ -74,13 +77,13 @@ export interface RequestGroup {
   count: number;
 }
 
-/** Refused ones first, then by number. `requests`: newest first. */
+/** Groups requests, with refused groups first and then by descending count. `requests` must be sorted newest first. */
 export function groupRequests(requests: readonly RefusedRequest[]): RequestGroup[] {
   const groups = new Map<string, RequestGroup>();
   for (const request of requests) {
     const key = groupKey(request);
     const group = groups.get(key) ?? { key, latest: request, count: 0 };
-    // Requests between two recorded ones count, too.
+    // Include the requests that the proxy skipped between two recorded requests.
     group.count += 1 + request.Skipped;
     groups.set(key, group);
   }

@@ -11,7 +11,7 @@ function values(traffic: TrafficReport) {
 }
 const idle = { Requests: 0, Failures: 0, Refusals: 0 };
 
-test("charts leave out incomplete steps, and keep failed connections apart from failed requests", () => {
+test("charts omit incomplete steps and separate failed connections from failed requests", () => {
   const busy = {
     ...idle,
     Requests: 60,
@@ -33,7 +33,7 @@ test("charts leave out incomplete steps, and keep failed connections apart from 
   });
 });
 
-test("TCP and older servers have neither 4xx nor latency", () => {
+test("4xx and latency lines are omitted for TCP and for older servers", () => {
   assert.deepEqual(values({ ...report(call({ UsesHTTP: false })), Received: [idle] }), {
     connections: [0],
     failed: [null],

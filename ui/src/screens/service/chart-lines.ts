@@ -1,4 +1,4 @@
-/** Rate, errors and latency of what a service receives, as lines of charts. */
+/** Chart lines for the rate, errors and latency of a service's incoming traffic. */
 import type { ChartLine } from "../../components/time-chart";
 import { allCalls, sumOfSeries, totalRow } from "../../data/calls";
 import type { ReceivedStep, TrafficReport } from "../../data/observations";
@@ -6,18 +6,21 @@ import { isIntended } from "../../data/refusal-reasons";
 
 export interface ServiceLines {
   isTcp: boolean;
-  /** Per second. */
+  /** Requests or connections per second. */
   rate: ChartLine[];
-  /** In percent of the requests. */
+  /** Errors as a percentage of requests. */
   errors: ChartLine[];
-  /** In milliseconds. Empty without HTTP, and with an older server. */
+  /** Latency in milliseconds. Empty for non-HTTP services and when an older server does not report it. */
   latency: ChartLine[];
 }
 
-/** Agents report this often. A step that ended more recently is incomplete, and would look like a drop in traffic. */
+/**
+ * Interval at which agents report. A step that ended within this time is incomplete and would look like a drop in
+ * traffic.
+ */
 const REPORT_MILLIS = 5_000;
 
-/** `undefined`: the service has received nothing. */
+/** Returns the chart lines of a service, or `undefined` if it has received no traffic. */
 export function serviceLines(report: TrafficReport, service: string): ServiceLines | undefined {
   const calls = allCalls(report).filter(({ Destination }) => Destination === service);
   if (calls.length === 0) return undefined;

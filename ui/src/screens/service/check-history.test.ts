@@ -21,7 +21,7 @@ const history = (changes: CatalogChange[], knownSinceMillis = 0): CheckHistory =
 const text = (runs: ReturnType<typeof statusRuns>) =>
   runs.map((run) => `${run.fromMillis}-${run.untilMillis} ${run.status}`);
 
-test("a check has the states that its changes name, since its registration", () => {
+test("check history starts at registration and follows status changes", () => {
   const changes = [
     change(30, 800, check("critical"), check("passing")),
     change(20, 600, check("passing"), check("critical")),
@@ -32,16 +32,16 @@ test("a check has the states that its changes name, since its registration", () 
     "600-800 critical",
     "800-1000 passing",
   ]);
-  // The same change in two lists counts once.
+  // A change that appears in both lists is counted once.
   assert.equal(statusRuns(check("passing"), history([changes[0], ...changes] as CatalogChange[])).length, 3);
 });
 
-test("there is a gap while a check was not registered", () => {
+test("history has a gap while the check was not registered", () => {
   const changes = [change(40, 900, null, check("passing")), change(30, 500, check("critical"), null)];
   assert.deepEqual(text(statusRuns(check("passing"), history(changes, 50))), ["50-500 critical", "900-1000 passing"]);
 });
 
-test("other checks and changes of the definition do not count", () => {
+test("changes to other checks or to the definition are ignored", () => {
   const changes = [
     change(30, 800, check("critical", "tcp"), check("passing", "tcp")),
     change(20, 600, check("passing"), check("passing")),
@@ -49,7 +49,7 @@ test("other checks and changes of the definition do not count", () => {
   assert.deepEqual(text(statusRuns(check("passing"), history(changes, 50))), ["50-1000 passing"]);
 });
 
-test("an instance is as bad as its worst check, since it was registered", () => {
+test("instance history shows the worst check status since registration", () => {
   const run = (fromMillis: number, untilMillis: number, status: string) => ({
     fromMillis,
     untilMillis,

@@ -1,4 +1,4 @@
-/** States of checks over time, made from the changes that the servers remember. */
+/** Reconstructs the status history of checks from the servers' change history. */
 import { useMemo } from "preact/hooks";
 
 import { withQuery } from "../../core/paths";
@@ -6,32 +6,38 @@ import { useResource } from "../../core/resource";
 import type { HealthCheck } from "../../data/catalog";
 import type { CatalogChange, ChangeReport, TrafficReport } from "../../data/observations";
 
-/** A time in which a check has the same status. */
+/** A period during which a check had the same status. */
 export interface StatusRun {
   status: string;
-  /** 0: it began before everything that is remembered. */
+  /** Start of the period, or 0 if it began before the recorded history. */
   fromMillis: number;
   untilMillis: number;
-  /** What the check returned when it got this status. */
+  /** Output of the check in this status. */
   output: string;
 }
 
-/** Changes of checks and of what has them, newest first, and since when they are complete. */
+/**
+ * Changes to checks and to their services and nodes, newest first. The history is complete from `knownSinceMillis`
+ * on.
+ */
 export interface CheckHistory {
   changes: readonly CatalogChange[];
   knownSinceMillis: number;
-  /** Now, by the clock of the servers. */
+  /** Current time according to the servers' clock. */
   nowMillis: number;
 }
 
 type CheckRecord = Pick<HealthCheck, "Node" | "CheckID" | "Status" | "Output"> & { CreateIndex?: number };
 
-/** When a record with this index was created; if that is not remembered, since when there are changes. */
+/** Returns the time of the change with this index, or the start of the history if that change is not recorded. */
 export function createdAt(index: number | undefined, { changes, knownSinceMillis }: CheckHistory): number {
   return changes.find((change) => change.Index === index)?.AtMillis ?? knownSinceMillis;
 }
 
-/** States of a check, oldest first; the last one is the present state. There are gaps while it was not registered. */
+/**
+ * Returns the status periods of a check, oldest first and ending with the current status. There are gaps where the
+ * check was not registered.
+ */
 export function statusRuns(check: CheckRecord, history: CheckHistory): StatusRun[] {
   const { changes, nowMillis } = history;
   const runs: StatusRun[] = [];
@@ -42,7 +48,7 @@ export function statusRuns(check: CheckRecord, history: CheckHistory): StatusRun
   for (const change of changes) {
     const [before, after] = [change.Before as CheckRecord | null, change.After as CheckRecord | null];
     const { Node, CheckID } = after ?? before ?? {};
-    // Changes of its name or its definition keep the status. The same change may be there twice.
+    // Skip changes to other checks, changes that keep the status, and duplicates.
     if (
       Node !== check.Node ||
       CheckID !== check.CheckID ||
@@ -54,15 +60,15 @@ export function statusRuns(check: CheckRecord, history: CheckHistory): StatusRun
     untilMillis = change.AtMillis;
     record = before;
   }
-  // A check that was passing from the beginning is no change.
+  // A check that passed from the start has no recorded change, so begin its first period at its creation.
   add(createdAt(check.CreateIndex, history));
   return runs;
 }
 
-/** Order from the best to the worst status. */
+/** Statuses from best to worst. */
 const BADNESS = ["passing", "warning", "critical"];
 
-/** States of several checks as one: the worst at each time from `sinceMillis` on. */
+/** Merges the histories of several checks by taking the worst status at each time, starting at `sinceMillis`. */
 export function worstRuns(all: readonly (readonly StatusRun[])[], sinceMillis = 0): StatusRun[] {
   const flat = all
     .flat()
@@ -86,16 +92,17 @@ export function worstRuns(all: readonly (readonly StatusRun[])[], sinceMillis = 
 const CHANGES_MAX = 500;
 
 /**
- * Changes of a service or a node, and of its checks.
+ * Fetches the changes to a service or node and to its checks.
  *
- * It gets its own list, since the list of all changes may be short in a large cluster.
+ * These are requested separately from the list of all changes, which may cover only a short time in a large
+ * cluster.
  */
 export function useCheckHistory(subject: string): CheckHistory {
   const topics = ["services", "checks", "nodes"] as const;
   const path = (name: string) => withQuery("/v1/internal/ui/changes", { name, limit: CHANGES_MAX });
   const own = useResource<ChangeReport>(path(subject), topics, { atMostEveryMillis: 3_000 }).data?.Changes;
   const all = useResource<ChangeReport>(path(""), topics, { atMostEveryMillis: 10_000 }).data?.Changes;
-  // The navigation reads it in any case; it has the time of the servers.
+  // Take the server time from the traffic report, which the navigation bar fetches anyway.
   const reportedMillis =
     useResource<TrafficReport>("/v1/internal/ui/traffic?window=1m", ["traffic"]).data?.UntilMillis ?? Date.now();
   return useMemo(() => {

@@ -10,7 +10,7 @@ import "./service.css";
 
 const WINDOW_MILLIS = 900_000;
 
-/** States over the last 15 minutes as a thread: thin while passing, dashed with warnings, a knot while critical. */
+/** Draws the statuses of the last 15 minutes as a line: thin for passing, dashed for warning and thick for critical. */
 export function CheckThread({ runs, now }: { runs: readonly StatusRun[]; now: number }) {
   const place = (millis: number) => Math.max(0, 100 + (100 * (millis - now)) / WINDOW_MILLIS);
   const shown = runs.filter((run) => run.untilMillis > now - WINDOW_MILLIS);
@@ -35,17 +35,20 @@ function spokenRuns(runs: readonly StatusRun[]): string {
   return `Last 15 minutes: ${[first?.status ?? "unknown", ...later.map((run) => `${run.status} since ${clock(run.fromMillis)}`)].join(", ")}`;
 }
 
-/** The thread of an instance since its registration: the worst of its checks at each time. */
+/** Draws the status line of an instance since its registration, using the worst check status at each time. */
 export function InstanceThread({ row: { checks, service }, history }: { row: InstanceRow; history: CheckHistory }) {
   const all = checks.map((check) => statusRuns(check, history));
   return <CheckThread runs={worstRuns(all, createdAt(service.CreateIndex, history))} now={history.nowMillis} />;
 }
 
-/** More checks need a filter. */
+/** The filter bar is shown when there are more checks than this. */
 const UNFILTERED_MAX = 6;
 const STATES_MAX = 6;
 
-/** Checks with their output and their latest states: failing ones first, those of the node last. */
+/**
+ * Lists checks with their output and recent statuses. Failing checks come first, and node checks follow service
+ * checks with the same status.
+ */
 export function CheckList({ checks, history }: { checks: readonly HealthCheck[]; history: CheckHistory }) {
   const rows = checks
     .map((check) => ({ check, status: check.Status }))
@@ -129,5 +132,5 @@ function CheckEntry({ check, history }: { check: HealthCheck; history: CheckHist
   );
 }
 
-/** Consul writes durations that are not set as `0s`. */
+/** Consul formats unset durations as `0s`. */
 const isSet = (text: string) => text !== "" && text !== "0s";

@@ -1,6 +1,9 @@
 import { splitKey } from "../../core/service-name";
 
-/** Fills the names into a URL template of `ui_config.dashboard_url_templates`. Only web pages are linked. */
+/**
+ * Expands a URL template from `ui_config.dashboard_url_templates`. Returns `undefined` unless the template is an
+ * HTTP(S) URL or starts with a slash.
+ */
 export function dashboardUrl(template: string | undefined, service: string, datacenter: string): string | undefined {
   if (!template || !/^(https?:)?\//.test(template)) return undefined;
   const { name, namespace } = splitKey(service);

@@ -13,7 +13,7 @@ const intention = (SourceName: string, DestinationName: string): Intention => ({
 });
 const call = (Source: string, Destination: string) => ({ Source, Destination }) as TrafficCall;
 
-test("the first intention that applies decides, then the default", () => {
+test("call is assigned to the first matching intention, or else to the default", () => {
   const intentions = [intention("web", "stock"), intention("*", "stock"), intention("api", "*")];
   const calls = [call("web", "stock"), call("Api", "stock"), call("api", "currency"), call("web", "currency")];
   const decided = decidedCalls(intentions, calls).map(({ calls }) =>
@@ -22,7 +22,7 @@ test("the first intention that applies decides, then the default", () => {
   assert.deepEqual(decided, [["web stock"], ["Api stock"], ["api currency"], ["web currency"]]);
 });
 
-test("permissions are a sentence", () => {
+test("permissions are summarized in one sentence", () => {
   const Permissions = [
     { Action: "allow", HTTP: { PathPrefix: "/orders", Methods: ["GET", "HEAD"] } },
     { Action: "deny", HTTP: { Header: [{ Name: "x-debug" }] } },

@@ -1,4 +1,4 @@
-/** Which intention decides about a call. */
+/** Determines which intention applies to each call. */
 import { names } from "../../core/format";
 import type { TrafficCall } from "../../data/observations";
 import { firstMatch } from "../../data/peer-name";
@@ -14,27 +14,27 @@ export interface IntentionPermission {
   };
 }
 
-/** A row of `/v1/connect/intentions/match`. */
+/** An element of the response of `/v1/connect/intentions/match`. */
 export interface Intention {
   ID?: string;
   SourceName: string;
   SourcePeer?: string;
   DestinationName: string;
   Description: string;
-  /** Missing if there are permissions. */
+  /** `allow` or `deny`. Absent if the intention has `Permissions`. */
   Action?: string;
   Permissions?: readonly IntentionPermission[] | null;
   Precedence: number;
 }
 
-/** An intention, or the default policy, with the calls about which it decides. */
+/** An intention or the default policy, and the calls that it applies to. */
 export interface DecidedCalls {
-  /** `undefined`: the default policy. */
+  /** The intention, or `undefined` for the default policy. */
   intention: Intention | undefined;
   calls: TrafficCall[];
 }
 
-/** Divides calls by the first intention that applies to them. `intentions`: the highest precedence first. */
+/** Groups calls by the first matching intention. `intentions` must be sorted by descending precedence. */
 export function decidedCalls(intentions: readonly Intention[], calls: readonly TrafficCall[]): DecidedCalls[] {
   const rows: DecidedCalls[] = [...intentions, undefined].map((intention) => ({ intention, calls: [] }));
   for (const call of calls) {
@@ -45,7 +45,10 @@ export function decidedCalls(intentions: readonly Intention[], calls: readonly T
   return rows;
 }
 
-/** What an intention decides: `allowed`, `denied`, or by request: `allows GET /orders*`. */
+/**
+ * Describes the effect of an intention: `allowed`, `denied`, or a summary of its permissions such as `allows GET
+ * /orders*`.
+ */
 export function decisionText({ Action, Permissions }: Pick<Intention, "Action" | "Permissions">): string {
   if (!Permissions?.length) return Action === "allow" ? "allowed" : "denied";
   const text = ({ Action, HTTP = {} }: IntentionPermission) => {

@@ -5,7 +5,7 @@ import type { ObservedProxy } from "../../data/observations";
 import type { InstanceHealth } from "./health";
 import { instanceRows } from "./health";
 
-test("the proxy of a pod is reported by the agent of its node", () => {
+test("pod is matched to the proxy that its node's agent reports", () => {
   const Node = { Node: "n1-virtual", Address: "192.0.2.1", Meta: { "weft-cluster": "kubernetes" } };
   const instance = (Service: object) => ({ Node, Service, Checks: [] }) as unknown as InstanceHealth;
   const pod = instance({ ID: "a-web", Meta: { "pod-name": "a", "k8s-namespace": "shop" } });

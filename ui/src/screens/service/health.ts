@@ -1,4 +1,4 @@
-/** Instances with their checks and proxies: answers of `/v1/health/*`, and what follows from them. */
+/** Types for the responses of `/v1/health/*`, and helpers that combine instances with their checks and proxies. */
 import { count, duration } from "../../core/format";
 import type { HealthCheck, ServiceInstance } from "../../data/catalog";
 import { worstStatus } from "../../data/catalog";
@@ -33,7 +33,7 @@ export interface RegisteredService extends ServiceInstance {
   };
 }
 
-/** A row of `/v1/health/service/NAME` and `/v1/health/connect/NAME`. */
+/** An element of the responses of `/v1/health/service/NAME` and `/v1/health/connect/NAME`. */
 export interface InstanceHealth {
   Node: { Node: string; Address: string; Meta?: Readonly<Record<string, string>> | null };
   Service: RegisteredService;
@@ -42,17 +42,17 @@ export interface InstanceHealth {
 
 /** An instance, with the sidecar proxy that serves it. */
 export interface InstanceRow {
-  /** As in routes: `NODE/ID`. */
+  /** `NODE/ID`, the format in which routes list their instances. */
   key: string;
   node: string;
-  /** The node whose agent runs its proxy. Pods are registered on another one. */
+  /** The node whose agent runs the proxy. It differs from `node` for pods, which are registered on a virtual node. */
   agentNode: string;
-  /** `NAMESPACE/NAME`; `undefined`: it is no pod. */
+  /** Pod name as `NAMESPACE/NAME`, or `undefined` if the instance is not a pod. */
   pod: string | undefined;
   service: RegisteredService;
-  /** Where it is called: its own address, else that of its node. */
+  /** Address and port of the instance. The address falls back to the node's address. */
   address: string;
-  /** Of the node, the instance and its proxy. */
+  /** Checks of the node, the instance and its proxy. */
   checks: readonly HealthCheck[];
   status: string;
   sidecar: RegisteredService | undefined;
@@ -71,7 +71,7 @@ export function instanceRows(
   return instances.map(({ Node, Service, Checks }) => {
     const key = `${Node.Node}/${Service.ID}`;
     const sidecar = bySubject.get(key);
-    // An alias check repeats the state of the instance.
+    // Skip alias checks, which only mirror the status of the instance.
     const ofProxy = sidecar?.Checks.filter((check) => check.ServiceID !== "" && check.Type !== "alias") ?? [];
     const checks = [...Checks, ...ofProxy];
     const pod = Node.Meta?.["weft-cluster"] && Service.Meta["pod-name"];
@@ -86,13 +86,13 @@ export function instanceRows(
       checks,
       status: statusOf(checks),
       sidecar: sidecar?.Service,
-      // Gateways are proxies themselves.
+      // A gateway has no sidecar because it is a proxy itself.
       proxy: observed.get(`${agentNode}/${sidecar?.Service.ID ?? Service.ID}`),
     };
   });
 }
 
-/** An address with its port; IPv6 addresses get brackets. */
+/** Joins an address and a port. IPv6 addresses are enclosed in brackets. */
 export function withPort(address: string, port: number | undefined): string {
   if (!port) return address;
   return `${address.includes(":") ? `[${address}]` : address}:${port}`;
@@ -100,7 +100,7 @@ export function withPort(address: string, port: number | undefined): string {
 
 export const isMaintenance = (check: HealthCheck) => /^_(node|service)_maintenance/.test(check.CheckID);
 
-/** The worst status, or `maintenance`: that is no failure. */
+/** Returns the worst check status, or `maintenance` in maintenance mode, which is not treated as a failure. */
 export function statusOf(checks: readonly HealthCheck[]): string {
   return checks.some(isMaintenance) ? "maintenance" : worstStatus(checks.map((check) => check.Status));
 }
@@ -109,7 +109,7 @@ const ORDER = ["critical", "warning", "maintenance", "passing"];
 export const byStatus = (a: { status: string }, b: { status: string }) =>
   ORDER.indexOf(a.status) - ORDER.indexOf(b.status);
 
-/** DNS and the mesh return instances with warnings, too. */
+/** Returns whether an instance receives traffic. DNS and the mesh also use instances with warnings. */
 export const isInService = (row: { status: string }) => row.status === "passing" || row.status === "warning";
 
 /** Number of rows by status, for the filter. */
@@ -117,10 +117,10 @@ export function statusCounts(rows: readonly { status: string }[]): Record<string
   return Object.fromEntries(ORDER.map((status) => [status, rows.filter((row) => row.status === status).length]));
 }
 
-/** A change that is younger may still be on its way. */
+/** A proxy that lags by less than this time is still considered up to date. */
 const APPLYING_MILLIS = 5_000;
 
-/** State of a proxy in a few words; `status` is one of `StatusMark`. */
+/** Returns a short description of a proxy's state and the matching `StatusMark` status. */
 export function proxyState(row: Pick<InstanceRow, "sidecar" | "proxy">): { status: string; text: string } | undefined {
   const { sidecar, proxy } = row;
   if (!proxy) return sidecar && { status: "unknown", text: "not reported" };

@@ -117,7 +117,7 @@ function tabsOf(name: string, instances: Resource<InstanceRow[]>, hasCanary: boo
   };
   if (kind === "api-gateway") return [gateway, topology, list, ...tagged];
   if (kind === "ingress-gateway" || kind === "terminating-gateway") {
-    // Consul's names of these pages.
+    // Use the same tab names as the Consul UI.
     const [path, title] = kind === "ingress-gateway" ? ["upstreams", "Upstreams"] : ["services", "Linked services"];
     return [
       ...(kind === "ingress-gateway" ? [gateway] : []),
@@ -134,7 +134,7 @@ function tabsOf(name: string, instances: Resource<InstanceRow[]>, hasCanary: boo
     ...(hasCanary ? [{ path: "canary", title: "Canary", content: () => <CanaryDetails service={name} /> }] : []),
   ];
   if (isInMesh) return [topology, list, ...rules, ...tagged];
-  // Rules may exist before the first instance.
+  // Show intentions and routing without instances too, because they can be configured first.
   return rows.length === 0 ? [list, ...rules] : [list, ...tagged];
 }
 
@@ -185,7 +185,7 @@ function useFacts(name: string, rows: readonly InstanceRow[]): ComponentChildren
   ];
 }
 
-/** Addresses of earlier versions of Consul's UI, and of intentions below a service. */
+/** Redirects instance URLs of older Consul UI versions, and intention URLs below a service. */
 function MovedScreen({ parameters: { name = "", node = "", id = "", intention } }: ScreenProps) {
   const target =
     intention === undefined

@@ -25,7 +25,7 @@ interface InstanceTab {
   content: ComponentChildren;
 }
 
-/** One instance: its checks, its proxy, its addresses. */
+/** Shows the checks, proxy and addresses of a service instance. */
 export function InstanceScreen({ parameters: { name = "", node = "", id = "", tab } }: ScreenProps) {
   const instances = useInstances(name);
   const row = instances.data?.find((row) => row.node === node && row.service.ID === id);
@@ -119,7 +119,7 @@ function InstanceParts({ name, row, tab }: { name: string; row: InstanceRow; tab
       ? [{ path: "exposed-paths", title: "Exposed paths", count: exposed.length, content: <ExposedPaths row={row} /> }]
       : []),
     { path: "addresses", title: "Addresses", count: addresses.length, content: <AddressTable addresses={addresses} /> },
-    // Both names are in use.
+    // Both `tags-and-meta` and `metadata` select this tab.
     { path: tab === "tags-and-meta" ? tab : "metadata", title: "Tags and metadata", content: <Metadata row={row} /> },
   ];
   const shown = tabs.find(({ path }) => path === tab) ?? tabs[0];
@@ -210,7 +210,7 @@ function UpstreamTable({
   );
 }
 
-/** Proxies that the upstream has at present. */
+/** Shows the proxy addresses that an upstream currently resolves to. */
 function Endpoints({ addresses }: { addresses: readonly string[] | undefined }) {
   if (!addresses) return <span class="soft">not reported</span>;
   return addresses.length > 0 ? (
@@ -222,7 +222,8 @@ function Endpoints({ addresses }: { addresses: readonly string[] | undefined }) 
 
 function ExposedPaths({ row: { sidecar, service, proxy, node } }: { row: InstanceRow }) {
   const { Checks, Paths = [] } = (sidecar ?? service).Proxy?.Expose ?? {};
-  // The proxies of weft demand a certificate for each path; others may expose them.
+  // weft's own proxies ignore exposed paths and always require a certificate. Third-party proxies may expose
+  // them.
   const isIgnored = proxy?.CarriedBy === "";
   const subject = Checks ? "these paths and those of its checks" : "these paths";
   return (
@@ -252,7 +253,7 @@ interface NamedAddress {
   address: string;
 }
 
-/** Its own address, those with tags, and that of its proxy. */
+/** Returns the instance's own address, its tagged addresses and the address of its proxy. */
 function addressesOf({ service, address, sidecar, proxy }: InstanceRow): NamedAddress[] {
   const tagged = Object.entries(service.TaggedAddresses ?? {}).map(([name, { Address, Port }]) => ({
     name,

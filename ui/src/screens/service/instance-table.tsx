@@ -8,12 +8,12 @@ import { InstanceThread } from "./check-list";
 import { byStatus, isMaintenance, proxyState, statusCounts, type InstanceRow } from "./health";
 
 interface InstanceTableProps {
-  /** The service or the node that has all these instances. */
+  /** Name of the service or node that the instances belong to. */
   of: string;
   rows: readonly InstanceRow[];
 }
 
-/** Instances with the last 15 minutes of their checks, trouble first. */
+/** Lists instances with their check history of the last 15 minutes. Unhealthy instances come first. */
 export function InstanceTable({ of, rows }: InstanceTableProps) {
   const history = useCheckHistory(of);
   const shown = useFilter(rows, textOf, (row) => row.status);
@@ -75,13 +75,13 @@ export function InstanceTable({ of, rows }: InstanceTableProps) {
   );
 }
 
-/** Consul's UI finds instances by these fields, too. */
+/** Returns the searchable text of an instance, using the same fields as the Consul UI. */
 function textOf({ service, node, address, checks }: InstanceRow): string {
   const meta = Object.entries(service.Meta).flat();
   return [service.ID, node, address, ...service.Tags, ...meta, ...checks.map((check) => check.Output)].join(" ");
 }
 
-/** The status; if a check fails, with its output. */
+/** Shows the status of an instance, and the output of the failing check if there is one. */
 function InstanceState({ row }: { row: InstanceRow }) {
   const failing = row.checks.find(isMaintenance) ?? row.checks.find((check) => check.Status === row.status);
   const text =

@@ -16,7 +16,7 @@ import { useTrafficReport } from "../../data/use-traffic";
 import { intentionId } from "../intentions/intention";
 import { decidedCalls, decisionText, type DecidedCalls, type Intention } from "./decisions";
 
-/** Intentions about a service, in the order in which they apply, with the calls of the last 15 minutes. */
+/** Lists the intentions of a service in precedence order, with the calls of the last 15 minutes. */
 export function ServiceIntentions({ name }: { name: string }) {
   const seen =
     useTrafficReport(url`/v1/internal/ui/traffic?window=15m&service=${name}`, ["traffic"], {
@@ -24,7 +24,7 @@ export function ServiceIntentions({ name }: { name: string }) {
     }).data?.Calls ?? [];
   const services =
     useResource<ServiceSummary[]>("/v1/internal/ui/services", ["services"], { atMostEveryMillis: 15_000 }).data ?? [];
-  // No intention of this cluster decides about calls to a peer, or about what a mesh gateway forwards.
+  // This cluster's intentions do not apply to calls to a peer or to calls that a mesh gateway forwards.
   const calls = seen.filter(
     ({ Source, Destination }) =>
       [Source, Destination].every((end) => isService(end) || end === HIDDEN) &&
@@ -56,25 +56,25 @@ export function ServiceIntentions({ name }: { name: string }) {
 
 interface IntentionTableProps {
   name: string;
-  /** The end of the calls at which the service is. */
+  /** Whether the service is the source or the destination of the calls. */
   side: "source" | "destination";
   title: string;
   calls: readonly TrafficCall[];
 }
 
 function IntentionTable({ name, side, title, calls }: IntentionTableProps) {
-  // Without a namespace, the answer would leave out the sources in other ones.
+  // Always include the namespace, or the response would omit sources in other namespaces.
   const { namespace, name: short } = splitKey(name);
   const found = useResource<Record<string, Intention[]>>(
     url`/v1/connect/intentions/match?by=${side}&name=${namespace}/${short}`,
     ["config"],
   );
-  // No service has this name: what is decided about it is the default.
+  // Check the source `*`, which is not the name of any service, to get the default decision.
   const others = useResource<{ Allowed: boolean }>(
     url`/v1/connect/intentions/check?source=${namespace}/*&destination=${name}`,
     ["config"],
   ).data;
-  // Those about calls to the service itself are in the other table.
+  // In the source table, omit intentions whose destination is this service. The destination table lists them.
   const intentions =
     found.data &&
     (Object.values(found.data)[0] ?? []).filter(
@@ -126,7 +126,7 @@ function IntentionTable({ name, side, title, calls }: IntentionTableProps) {
       cell: ({ intention }) => intention?.Precedence,
     },
   ];
-  // The first table has the reason.
+  // The destination table already shows the error.
   if (found.error && side === "source") return null;
   return (
     <LoadedData of={{ ...found, data: rows }}>

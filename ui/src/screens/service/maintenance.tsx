@@ -12,21 +12,21 @@ import { useWrite } from "../../core/use-write";
 import { shellWord } from "./shell-word";
 
 interface MaintenanceProps {
-  /** What is taken out, such as `payments-1`. */
+  /** Name of the instance or node, such as `payments-1`. */
   subject: string;
   node: string;
-  /** Path of the agent's API. */
+  /** Path of the maintenance endpoint in the agent API. */
   path: string;
   right: string;
-  /** Name in the ACL rule. */
+  /** Resource name for the ACL permission check. */
   rightName: string;
-  /** Arguments of `weft maint`. */
+  /** Additional arguments for `weft maint`. */
   command: string;
   isOn: boolean;
   onDone: () => void;
 }
 
-/** Takes an instance or a node out of discovery, or puts it back. Only the agent of its machine can do that. */
+/** Enables or disables maintenance mode for an instance or node. Only the agent on that node can do this. */
 export function MaintenanceButton(props: MaintenanceProps) {
   const { subject, node, path, isOn, onDone } = props;
   const [isOpen, setOpen] = useState(false);
@@ -95,5 +95,5 @@ export function MaintenanceButton(props: MaintenanceProps) {
   );
 }
 
-/** Arguments for one instance. */
+/** Returns the `weft maint` argument that selects one instance. */
 export const maintenanceOf = (id: string) => ` -service=${shellWord(id)}`;

@@ -4,7 +4,7 @@ import test from "node:test";
 import { dashboardUrl } from "./dashboard-url";
 import { shellWord } from "./shell-word";
 
-test("names become part of a dashboard's address, encoded", () => {
+test("names are URL-encoded in dashboard templates", () => {
   const template =
     "https://grafana.example.com/d/x?var-service={{Service.Name}}&dc={{ Datacenter }}&ns={{Service.Namespace}}";
   assert.equal(
@@ -15,7 +15,7 @@ test("names become part of a dashboard's address, encoded", () => {
   assert.equal(dashboardUrl(undefined, "web", "dc1"), undefined);
 });
 
-test("a name is one word of a command", () => {
+test("names with special characters or a leading dash are quoted for the shell", () => {
   assert.equal(shellWord("web-1"), "web-1");
   assert.equal(shellWord("a; reboot"), "'a; reboot'");
   assert.equal(shellWord("it's"), `'it'\\''s'`);

@@ -1,23 +1,23 @@
-/** Routes of a service, as the agent describes them. */
+/** Routes of a service, as returned by the agent. */
 
 export interface RouteShare {
   Percent: number;
   Service: string;
   Subset: string;
-  /** `NODE/ID`, the healthy ones. */
+  /** Healthy instances in the form `NODE/ID`. */
   Instances: readonly string[];
   /** Services or subsets that get the requests if no instance is healthy. */
   Failover: readonly string[];
 }
 
 export interface ServiceRoute {
-  /** Such as `path /pay*`. */
+  /** Description of the matched requests, such as `path /pay*`. */
   Matches: string;
   TimeoutMillis: number;
   Shares: readonly RouteShare[];
 }
 
-/** Routes that lead to the same targets are one: they differ in retries or headers alone. */
+/** Merges routes that have the same targets and timeout, such as routes that differ only in retries or headers. */
 export function mergedRoutes(routes: readonly ServiceRoute[]): ServiceRoute[] {
   const merged = new Map<string, ServiceRoute>();
   for (const route of routes) {

@@ -14,14 +14,14 @@ import type { InstanceRow } from "./health";
 import { ProxyState } from "./instance-table";
 import { mergedRoutes, type RouteShare, type ServiceRoute } from "./routes";
 
-/** `GET /v1/internal/ui/chain/NAME` */
+/** Response of `GET /v1/internal/ui/chain/NAME`. */
 interface RoutingChain {
   Protocol: string;
   Routes: readonly ServiceRoute[];
   Problems: readonly { Reason: string; Detail: string }[];
 }
 
-/** Where requests to a service go: by route, share and subset, down to the instances. */
+/** Shows the routes of a service with their traffic shares, subsets and instances. */
 export function Routing({ name, rows }: { name: string; rows: readonly InstanceRow[] }) {
   const chain = useResource<RoutingChain>(url`/v1/internal/ui/chain/${name}`, ["config", "services", "checks"]);
   const traffic = useResource<TrafficReport>(url`/v1/internal/ui/traffic?window=1m&service=${name}`, ["traffic"]).data;
@@ -57,7 +57,8 @@ export function Routing({ name, rows }: { name: string; rows: readonly InstanceR
               >
                 <ul class="shares">
                   {route.Shares.map((share, index) => (
-                    // Requests are counted by version, not by route.
+                    // Requests are counted per version and not per route, so show metrics only if there is a
+                    // single route.
                     <Share
                       key={index}
                       service={name}
@@ -137,7 +138,7 @@ function Share({ service, share, instances, calls, history }: ShareProps) {
   );
 }
 
-/** The share as a bundle: five threads are all requests. */
+/** Draws a traffic share as parallel lines. Five lines represent 100 %. */
 function ShareThreads({ share, isBad }: { share: number; isBad: boolean }) {
   const threads = share > 0 ? Math.max(isBad ? 2 : 1, Math.round(share / 20)) : 0;
   return (

@@ -10,7 +10,7 @@ import type { ObservedTraffic } from "../../data/use-traffic";
 import { pointedCall } from "../../graph/traffic-graph";
 
 interface ServiceCallsProps {
-  /** Shows the changes above the time axis. */
+  /** Whether this is the first table, which shows the change markers above its time axis. */
   isFirst: boolean;
   /** Heading of the first column. */
   title: string;
@@ -20,7 +20,7 @@ interface ServiceCallsProps {
   otherOf: (row: CallRow) => string;
 }
 
-/** Calls of one direction: figures, "Why?", and the last 15 minutes as threads. */
+/** Lists the inbound or outbound calls of a service with their metrics, actions and traffic of the last 15 minutes. */
 export function ServiceCalls({
   isFirst,
   title,

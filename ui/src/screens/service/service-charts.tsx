@@ -7,10 +7,10 @@ import { link } from "../../core/router";
 import type { ObservedTraffic } from "../../data/use-traffic";
 import { serviceLines } from "./chart-lines";
 
-/** So many of the latest changes are named below the charts. */
+/** Number of recent changes listed below the charts. */
 const CHANGES_MAX = 3;
 
-/** Charts of what a service or gateway has received in the last 15 minutes. */
+/** Shows charts of the traffic that a service or gateway received in the last 15 minutes. */
 export function ServiceCharts({
   name,
   traffic: { history, window, stepMillis },

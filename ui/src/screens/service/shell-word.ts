@@ -1,4 +1,7 @@
-/** A name as one word of a shell command. Names come from whoever may register a service: a copied command must not run them. */
+/**
+ * Quotes a name as a single shell word. Anyone who can register a service controls its name, so quoting prevents
+ * command injection in copied commands.
+ */
 export function shellWord(name: string): string {
   return /^[\w.:/@-]+$/.test(name) && !name.startsWith("-") ? name : `'${name.replaceAll("'", `'\\''`)}'`;
 }

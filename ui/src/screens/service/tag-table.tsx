@@ -3,7 +3,7 @@ import { names } from "../../core/format";
 import { link } from "../../core/router";
 import type { InstanceRow } from "./health";
 
-/** Tags, with the instances that have them. */
+/** Lists the tags of a service and the instances that have each tag. */
 export function TagTable({ name, rows }: { name: string; rows: readonly InstanceRow[] }) {
   const tags = [...new Set(rows.flatMap((row) => row.service.Tags))];
   const having = (tag: string) => rows.filter((row) => row.service.Tags.includes(tag));

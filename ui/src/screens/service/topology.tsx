@@ -16,7 +16,7 @@ import { ServiceCharts } from "./service-charts";
 
 const FOLD = { max: 40 };
 
-/** Who calls a service, and what it calls: as a graph, and with figures. */
+/** Shows the callers and upstreams of a service as a graph and as tables with metrics. */
 export function Topology({ name, rows: instances }: { name: string; rows: readonly InstanceRow[] }) {
   const traffic = useTraffic(name);
   const { minute, rows, window, choose } = traffic;
@@ -83,7 +83,7 @@ function ServiceGraph({ traffic: { rows, window } }: { traffic: ObservedTraffic 
   const services = useResource<ServiceSummary[]>("/v1/internal/ui/services", ["services", "checks", "config"], {
     atMostEveryMillis: 3_000,
   }).data;
-  // The same element is not drawn again.
+  // Memoize the element so that the graph is rendered only when its data changes.
   const graph = useMemo(
     () => services && <TrafficGraph rows={rows} services={services} fold={FOLD} />,
     [rows, services],

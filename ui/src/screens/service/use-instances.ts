@@ -5,7 +5,7 @@ import { useResource, type Resource } from "../../core/resource";
 import type { ProxyReport } from "../../data/observations";
 import { instanceRows, type InstanceHealth, type InstanceRow } from "./health";
 
-/** Instances of a service with their proxies, for its page and those of its instances. */
+/** Fetches the instances of a service together with their proxies. */
 export function useInstances(name: string): Resource<InstanceRow[]> {
   const topics = ["services", "checks", "nodes"] as const;
   const instances = useResource<InstanceHealth[]>(url`/v1/health/service/${name}`, topics, {

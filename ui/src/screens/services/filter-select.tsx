@@ -1,19 +1,19 @@
 import { useParameter } from "../../core/router";
 
-/** The chosen values of a parameter such as `?kind=in-mesh,service`; none: all rows are shown. */
+/** Returns the comma-separated values of a parameter such as `?kind=in-mesh,service`. An empty list means no filter. */
 export const useChosen = (parameter: string) => useParameter(parameter)[0].split(",").filter(Boolean);
 
 interface FilterSelectProps {
   parameter: string;
-  /** Such as "All kinds". */
+  /** Label of the option that disables the filter, such as "All kinds". */
   all: string;
   /** Number of rows by value. */
   counts: Readonly<Record<string, number>>;
-  /** Number of all rows; a value that all of them have is left out. */
+  /** Total number of rows. A value that matches every row is not offered. */
   total: number;
 }
 
-/** A further filter in a `FilterBar`. It is left out while there is nothing to choose. */
+/** A dropdown filter for a `FilterBar`. It is hidden when there is nothing to select. */
 export function FilterSelect({ parameter, all, counts, total }: FilterSelectProps) {
   const [value, setValue] = useParameter(parameter);
   const shown = Object.entries(counts).filter(([, count]) => count > 0 && count < total);
@@ -21,7 +21,7 @@ export function FilterSelect({ parameter, all, counts, total }: FilterSelectProp
   return (
     <select aria-label={all} value={value} onInput={(event) => setValue(event.currentTarget.value)}>
       <option value="">{all}</option>
-      {/* Bookmarks may have several values, or one that no row has now. */}
+      {/* A bookmarked URL may contain several values, or a value that no row currently has. */}
       {value !== "" && !counts[value] && (
         <option value={value}>{value.replaceAll("-", " ").replaceAll(",", ", ")}</option>
       )}

@@ -12,7 +12,7 @@ function ServicesScreen() {
   const services = useResource<ServiceSummary[]>("/v1/internal/ui/services", ["services", "checks", "config"], {
     atMostEveryMillis: 3_000,
   });
-  // A sidecar proxy belongs to its service; the page of that one shows it.
+  // Omit sidecar proxies. They are shown on the page of their service.
   const rows = useMemo(() => services.data?.filter((service) => service.Kind !== "connect-proxy"), [services.data]);
   const troubled = rows?.filter((service) => serviceStatus(service) !== "passing").length ?? 0;
   return (

@@ -20,7 +20,7 @@ const row = (source: string, destination: string, more: Partial<CallRow> = {}): 
   ...more,
 });
 
-test("a service has the requests of all callers, and its worst call", () => {
+test("received traffic sums all callers and reports the worst call", () => {
   const rows = [
     row("web", "stock", { failed: 0.2 }),
     row("api", "stock", { refused: 1, perSecond: 0.5 }),
@@ -50,7 +50,7 @@ test("a service has the requests of all callers, and its worst call", () => {
     [5, 1, 1],
     [6, 0, 1],
   ]);
-  // Below 1 %, failures are normal.
+  // A failure rate below 1 % is considered normal.
   assert.equal(troubleOf(received.get("api")), 0);
   assert.equal(troubleOf(undefined), 0);
 });

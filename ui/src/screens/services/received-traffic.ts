@@ -1,22 +1,22 @@
-/** Requests that each service receives, from all callers together. */
+/** The combined traffic that a service receives from all callers. */
 import { isDenied, isFailing, isMostly4xx, isRefused, sumOfSeries, type CallRow } from "../../data/calls";
 import type { StepCounts } from "../../data/observations";
 
 export interface ReceivedTraffic {
   perSecond: number;
-  /** The call, or the version, with the most failures; refused calls come first. */
+  /** The call or version with the highest failure rate. Refused calls rank above failing calls. */
   worst: CallRow;
-  /** Steps of 15 seconds. */
+  /** Request counts in steps of 15 seconds. */
   series: readonly StepCounts[];
 }
 
 const trouble = (row: CallRow) =>
   isRefused(row) ? 1 + row.refused : isFailing(row) ? row.failed : isMostly4xx(row) ? row.clientErrors / 100 : 0;
 
-/** Among calls without trouble, a running one says more about the service than a stopped or denied one. */
+/** Ranks calls for `worst`. Among calls without problems, an active call ranks above a denied or stopped call. */
 const rank = (row: CallRow) => trouble(row) || (row.stopped ? -3 : isDenied(row) ? -2 : row.clientErrors - 1);
 
-/** How bad the worst call is; 0: all is well. */
+/** Returns the severity of the worst call, or 0 if there is no problem. */
 export const troubleOf = (traffic: ReceivedTraffic | undefined) => (traffic ? trouble(traffic.worst) : 0);
 
 export function receivedTraffic(

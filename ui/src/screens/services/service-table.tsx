@@ -15,10 +15,10 @@ import { FilterSelect, useChosen } from "./filter-select";
 import { receivedTraffic, troubleOf, type ReceivedTraffic } from "./received-traffic";
 import "./services.css";
 
-/** A summary as the agent sends it; some fields matter only here. */
+/** A service summary from the agent, with an extra field that only this table uses. */
 type ListedService = ServiceSummary & { ConnectNative?: boolean };
 
-/** Values of `?kind=`, as in Consul's UI. */
+/** Filters for the values of `?kind=`, which are the same as in the Consul UI. */
 const KINDS: Record<string, (service: ListedService) => boolean> = {
   "in-mesh": (service) => meshMark(service) !== "",
   "not-in-mesh": (service) => meshMark(service) === "",
@@ -29,7 +29,7 @@ const KINDS: Record<string, (service: ListedService) => boolean> = {
   "api-gateway": (service) => service.Kind === "api-gateway",
 };
 
-/** How the mesh reaches a service; empty: it does not. */
+/** Describes how a service is connected to the mesh. Returns an empty string if it is not in the mesh. */
 function meshMark(service: ListedService): string {
   if (service.Kind) return kindTitle(service.Kind);
   return service.ConnectedWithProxy
@@ -41,7 +41,7 @@ function meshMark(service: ListedService): string {
         : "";
 }
 
-/** Services with their checks and the requests that they receive, trouble first. */
+/** Lists services with their checks and incoming traffic. Services with problems come first. */
 export function ServiceTable({ rows }: { rows: readonly ListedService[] }) {
   const { rows: calls, series, window } = useTraffic();
   const received = useMemo(() => receivedTraffic(calls, series), [calls, series]);
@@ -59,7 +59,7 @@ export function ServiceTable({ rows }: { rows: readonly ListedService[] }) {
   );
   const of = (service: ListedService) => received.get(service.Name);
   const byName = (a: ListedService, b: ListedService) => a.Name.localeCompare(b.Name);
-  // Failing calls are trouble, too, even while all checks pass.
+  // Failing calls raise the severity even if all checks pass.
   const severity = (service: ListedService) =>
     serviceStatus(service) === "passing" && troubleOf(of(service)) > 0 ? 0.5 : severityOf(serviceStatus(service));
   const bySeverity = (a: ListedService, b: ListedService) => severity(a) - severity(b) || byName(a, b);
@@ -176,7 +176,7 @@ function ServiceChecks({ service }: { service: ListedService }) {
 
 const rateText = (traffic: ReceivedTraffic | undefined) => (traffic ? rate(traffic.perSecond) : "–");
 
-/** Where most calls fail, such as `5 % of v2`. */
+/** Shows the errors of the worst call, such as `5 % of v2`. */
 function WorstCall({ traffic }: { traffic: ReceivedTraffic | undefined }) {
   if (!traffic) return <>–</>;
   const { worst } = traffic;

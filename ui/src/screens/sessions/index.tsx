@@ -20,7 +20,7 @@ import { afterText, endsText, sessionName, sinceText, type LockSession } from ".
 
 interface SessionRow {
   session: LockSession;
-  /** Keys that it has locked; `undefined`: not known. */
+  /** Keys that the session has locked, or `undefined` if unknown. */
   keys: readonly string[] | undefined;
   since: string;
 }
@@ -48,7 +48,7 @@ function SessionsScreen({ parameters: { id = "" } }: ScreenProps) {
     ? []
     : [rows && count(rows.length, "session"), records.isTooLong && "too many keys to show which ones they hold"];
   const missing = useMissingRight("session:read");
-  // Without a token, the API does not report that it leaves out rows.
+  // Without a token, the API omits rows without reporting that the result is filtered.
   const isDenied = missing && rows?.length === 0 && !sessions.info?.isFiltered;
   const empty = id
     ? { title: "This session has ended", text: "Its locks are free, unless another session has taken them." }
@@ -149,7 +149,7 @@ function HeldKeys({ keys, max = 2 }: { keys: readonly string[] | undefined; max?
   );
 }
 
-/** One session in full, with the way to end it. */
+/** Shows the details of a session and a button to end it. */
 function SessionPage({ row: { session, keys, since } }: { row: SessionRow }) {
   const write = useWrite<boolean>();
   const missing = useMissingRight("session:write", session.Node);

@@ -15,7 +15,7 @@ const session: LockSession = {
   CreateIndex: 9,
 };
 
-test("what ends a session, and what follows, is a sentence", () => {
+test("session end conditions and their effects are described in words", () => {
   assert.equal(endsText(session), "if it is not renewed for 30 s, or app-1 fails, or the check disk fails");
   assert.equal(
     endsText({ ...session, TTL: "", NodeChecks: null, ServiceChecks: [{ ID: "web" }] }),
@@ -26,7 +26,7 @@ test("what ends a session, and what follows, is a sentence", () => {
   assert.equal(afterText({ ...session, Behavior: "delete" }), "its keys are deleted");
 });
 
-test("the time of an index lies between those of its neighbours", () => {
+test("time of an index is estimated from the neighbouring changes", () => {
   const at = (hours: number, minutes: number) => new Date(2020, 2, 12, hours, minutes).getTime();
   const changes = [
     { Index: 20, AtMillis: at(14, 2) },

@@ -1,53 +1,54 @@
-/** Sessions, which hold locks: what ends them, and since when they exist. */
+/** Describes the end conditions and creation time of lock sessions. */
 import { clock, duration, moment } from "../../core/format";
 
-/** `GET /v1/session/list` */
+/** An element of the response of `GET /v1/session/list`. */
 export interface LockSession {
   ID: string;
   Name: string;
   Node: string;
-  /** In nanoseconds. */
+  /** Lock delay in nanoseconds. */
   LockDelay: number;
-  /** What happens to the keys: `release` or `delete`. */
+  /** What happens to locked keys when the session ends: `release` or `delete`. */
   Behavior: string;
-  /** As `30s`; empty: it needs no renewal. */
+  /** A duration such as `30s`, or empty if the session needs no renewal. */
   TTL: string;
   NodeChecks: readonly string[] | null;
   ServiceChecks: readonly { ID: string }[] | null;
   CreateIndex: number;
 }
 
-/** Check of the cluster itself: it fails when the node does. */
+/** Id of the built-in check that fails when the node fails. */
 const NODE_CHECK = "serfHealth";
 
 export const sessionName = (session: LockSession) => session.Name || session.ID.slice(0, 8);
 
-/** What ends a session by itself. */
+/** Describes the conditions that end a session automatically. */
 export function endsText({ TTL, Node, NodeChecks, ServiceChecks }: LockSession): string {
   const checks = [...(NodeChecks ?? []), ...(ServiceChecks ?? []).map((check) => check.ID)];
   const causes = checks.map((check) => (check === NODE_CHECK ? `${Node} fails` : `the check ${check} fails`));
-  // Seconds are the usual unit; others stay as they were written.
+  // Reformat a TTL given in seconds, and show other units unchanged.
   if (TTL) causes.unshift(`it is not renewed for ${/^\d+s$/.test(TTL) ? duration(parseInt(TTL) * 1_000) : TTL}`);
   return causes.length > 0 ? `if ${causes.join(", or ")}` : "only manually";
 }
 
-/** What becomes of its keys when a session ends. */
+/** Describes what happens to the keys of a session when it ends. */
 export function afterText({ Behavior, LockDelay }: LockSession): string {
   if (Behavior === "delete") return "its keys are deleted";
   return LockDelay > 0 ? `its locks are free after ${duration(LockDelay / 1e6)}` : "its locks are free at once";
 }
 
-/** A change of the catalog, with its time. */
+/** The index and timestamp of a catalog change. */
 interface TimedChange {
   Index: number;
   AtMillis: number;
 }
 
-/** Longest distance between two changes that counts as one point in time. */
+/** If the neighbouring changes are at most this far apart, a single time is shown instead of a range. */
 const EXACT_MILLIS = 90_000;
 
 /**
- * When a record was created. The API has only its index, which lies between those of changes with a time. Empty: not known.
+ * Estimates when a record was created. The API returns only its index, so the timestamps of the neighbouring
+ * changes are used. Returns an empty string if there are no changes.
  */
 export function sinceText(index: number, changes: readonly TimedChange[]): string {
   const times = (isWanted: (change: TimedChange) => boolean) =>

@@ -22,7 +22,7 @@ const edge = (Direction: "inbound" | "outbound", Source: string, Destination: st
 });
 const edges = (...Edges: AgentEdges["Edges"]): AgentEdges => ({ WindowSeconds: 60, Edges });
 
-test("a call between two services of the agent is one row, with the caller's latency and the called side's refusals", () => {
+test("inbound and outbound edges merge, with outbound latency and inbound refusals", () => {
   const inbound = edge("inbound", "web", "db", { P95Millis: 1, Reasons: { "intention.deny": 30 } });
   const outbound = edge("outbound", "web", "db", { P95Millis: 9, Reasons: { "proxy.closed": 2 } });
   const [row, ...others] = callRows(reportOfAgent(edges(outbound, inbound), 0));
@@ -35,14 +35,14 @@ test("a call between two services of the agent is one row, with the caller's lat
   });
 });
 
-test("of a service without HTTP, connections are counted", () => {
+test("connections are counted for a service without HTTP", () => {
   const [row] = callRows(
     reportOfAgent(edges(edge("outbound", "web", "db", { Requests: 0, ConnectionsOpened: 30 })), 0),
   );
   assert.equal(row?.perSecond, 0.5);
 });
 
-test("audited requests are not refused", () => {
+test("audited requests do not count as refusals", () => {
   const [row] = callRows(
     reportOfAgent(edges(edge("inbound", "web", "db", { Reasons: { "intention.audited": 9 } })), 0),
   );

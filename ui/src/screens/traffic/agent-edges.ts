@@ -1,33 +1,36 @@
-/** The calls of one agent, for the time in which no server answers. */
+/** Converts the local agent's traffic metrics to a traffic report, for use while no server is reachable. */
 import type { TrafficCall, TrafficReport } from "../../data/observations";
 import { isRefusal } from "../../data/refusal-reasons";
 
 interface AgentEdge {
-  /** The proxy of the called or of the calling service has counted. */
+  /** `inbound` if the destination's proxy recorded the edge, or `outbound` if the caller's proxy did. */
   Direction: "inbound" | "outbound";
   Source: string;
   Destination: string;
   Requests: number;
-  /** Without refusals. */
+  /** Number of failed requests, excluding refusals. */
   Failures: number;
   P50Millis: number | null;
   P95Millis: number | null;
   P99Millis: number | null;
   Retries: number;
-  /** Of a service without HTTP, connections are counted instead of requests. */
+  /** Number of new connections. It is used instead of `Requests` for non-HTTP services. */
   ConnectionsOpened: number;
   RequestBytesPerSecond: number;
   ResponseBytesPerSecond: number;
   Reasons: Readonly<Record<string, number>>;
 }
 
-/** `GET /v1/agent/connect/edges` */
+/** Response of `GET /v1/agent/connect/edges`. */
 export interface AgentEdges {
   WindowSeconds: number;
   Edges: readonly AgentEdge[];
 }
 
-/** The same calls in the form of a cluster's report. Of a call between two services of the agent, the caller's view counts. */
+/**
+ * Converts the agent's edges to the format of a cluster traffic report. If both services are local, the caller's
+ * metrics are used.
+ */
 export function reportOfAgent({ WindowSeconds, Edges }: AgentEdges, now: number): TrafficReport {
   const calls = new Map<string, TrafficCall>();
   for (const edge of [...Edges].sort((a, b) => a.Direction.localeCompare(b.Direction))) {
@@ -43,7 +46,7 @@ export function reportOfAgent({ WindowSeconds, Edges }: AgentEdges, now: number)
       Destination: edge.Destination,
       Requests: requests,
       Failures: edge.Failures,
-      // The called side knows why; a caller may notice only that its connection has ended.
+      // Prefer the destination's count, because the caller may see a refusal only as a closed connection.
       Refusals: Math.max(refusals, known?.Refusals ?? 0),
       PerSecond: requests / (WindowSeconds || 1),
       P50Millis: edge.P50Millis ?? 0,

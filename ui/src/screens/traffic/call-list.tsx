@@ -8,15 +8,15 @@ import { callHref } from "./call-address";
 
 interface CallListProps {
   rows: readonly CallRow[];
-  /** By the key of the row. */
+  /** Time series by row key. */
   series: ReadonlyMap<string, readonly StepCounts[]>;
   window: TimeWindow;
-  /** Key of the chosen call, without its version. */
+  /** Key of the selected call, without the version. */
   chosen: string;
   onChoose: (millis: number) => void;
 }
 
-/** All calls in words and figures, with their last 15 minutes. Each one opens its panel. */
+/** Lists calls with their metrics and traffic of the last 15 minutes. Clicking a call opens its panel. */
 export function CallList({ rows, series, window, chosen, onChoose }: CallListProps) {
   const busiest = Math.max(1, ...[...series.values()].map(requestsPerStep));
   const columns: TableColumn<CallRow>[] = [
@@ -51,7 +51,7 @@ export function CallList({ rows, series, window, chosen, onChoose }: CallListPro
   );
 }
 
-/** Requests per step while there are any. */
+/** Returns the average number of requests per step, ignoring steps without requests. */
 export function requestsPerStep(series: readonly StepCounts[]): number {
   const busy = series.map(([requests]) => requests).filter((requests) => requests > 0);
   return busy.reduce((sum, requests) => sum + requests, 0) / (busy.length || 1);

@@ -22,23 +22,23 @@ import { LiveRequests } from "./live-requests";
 interface CallPanelProps {
   source: string;
   destination: string;
-  /** Figures of the shown minute; `undefined`: there were no calls. */
+  /** Metrics for the selected minute, or `undefined` if there was no traffic. */
   call: TrafficCall | undefined;
   /** One row for each version. */
   rows: readonly CallRow[];
 }
 
-/** From this width of the window, the panel stands beside the graph; below, it covers the page. */
+/** Media query for windows in which the panel is beside the graph. In narrower windows it covers the page. */
 const BESIDE = "(min-width: 1360px)";
 
 const close = () => void navigate(callHref(), { keepsFocus: true });
 
 function closeByEscape(event: KeyboardEvent): void {
-  // In a dialog above the panel, Escape closes the dialog.
+  // If a dialog is open above the panel, Escape closes only the dialog.
   if (event.key === "Escape" && !(event.target as Element).closest("dialog")) close();
 }
 
-/** All about one call between two services. */
+/** Shows the details of a call between two services. */
 export function CallPanel(props: CallPanelProps) {
   const { source, destination } = props;
   const isBeside = useMediaQuery(BESIDE);
@@ -61,7 +61,7 @@ function CallAside({ title, children }: { title: string; children: ComponentChil
   const heading = useRef<HTMLHeadingElement>(null);
   useLayoutEffect(() => {
     const opener = document.activeElement;
-    // Opened by a link on this page, and not together with it.
+    // Move the focus only if a link on this page opened the panel, not on page load.
     if (!(opener instanceof HTMLElement || opener instanceof SVGElement) || !opener.closest("main a")) return;
     heading.current?.focus({ preventScroll: true });
     return () => opener.focus({ preventScroll: true });
@@ -93,7 +93,7 @@ function useMediaQuery(query: string): boolean {
 function CallDetails({ source, destination, call, rows }: CallPanelProps) {
   const isNamed = isService(source) && isService(destination);
   const [row] = rows;
-  // Findings about a gateway's clients and its own responses have the gateway as their subject.
+  // Findings about requests that a gateway did not forward have the gateway as their subject.
   const subject = destination === NOT_FORWARDED ? source : destination;
   return (
     <div class="call-details">
@@ -206,13 +206,13 @@ interface RouteShare {
   Failover: readonly string[];
 }
 
-/** `GET /v1/internal/ui/chain/NAME` */
+/** Response of `GET /v1/internal/ui/chain/NAME`. */
 interface ServiceChain {
   Routes: readonly { Matches: string; Shares: readonly RouteShare[] }[];
   Problems: readonly { Reason: string; Detail: string }[];
 }
 
-/** Where requests for the service go. */
+/** Shows the routes of the destination service. */
 function CalledRoute({ service }: { service: string }) {
   const chain = useResource<ServiceChain>(url`/v1/internal/ui/chain/${service}`, ["config", "services", "checks"], {
     atMostEveryMillis: 5_000,

@@ -33,7 +33,7 @@ const STATUSES = ["refused", "failing", "4xx", "stopped", "idle", "denied", "hea
 const servicesOf = (rows: readonly CallRow[]) =>
   new Set(rows.flatMap((row) => [row.source, row.destination]).filter(isService)).size;
 
-/** The last step has only begun, but has the same width as the others. */
+/** Extends the window to a whole number of steps, so that the unfinished last step has the same width as the others. */
 function inWholeSteps(window: TimeWindow, stepMillis: number): TimeWindow {
   const steps = Math.ceil((window.untilMillis - window.fromMillis) / stepMillis);
   return { ...window, untilMillis: window.fromMillis + steps * stepMillis };
@@ -50,7 +50,7 @@ function TrafficScreen() {
   const statuses = Object.fromEntries(
     STATUSES.map((status) => [status, rows.filter((row) => statusOf(row) === status).length]),
   );
-  // The calls of a gateway include the requests of its clients.
+  // Exclude outside clients, because the gateway's own calls already include their requests.
   const perSecond = rows.filter((row) => row.source !== CLIENTS).reduce((sum, row) => sum + row.perSecond, 0);
   const facts = rows.length > 0 && [
     count(servicesOf(rows), "service"),

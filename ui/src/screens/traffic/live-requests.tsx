@@ -11,7 +11,10 @@ import type { RefusedRequest } from "../../data/observations";
 import { RequestPanel } from "../refusals/request-panel";
 import { isTrouble, requestName, tookText } from "../refusals/requests";
 
-/** `GET /v1/internal/ui/tap`: records for 20 seconds, and returns what was recorded after a moment. */
+/**
+ * Response of `GET /v1/internal/ui/tap`. Each request keeps the recording active for 20 seconds and returns what
+ * was recorded since the time in `after`.
+ */
 interface TapReport extends ReportCoverage {
   NowMillis: number;
   Requests: readonly RefusedRequest[];
@@ -23,10 +26,10 @@ interface LiveRequest {
 }
 
 const PAUSE_MILLIS = 1_000;
-/** Older ones are left out. */
+/** Maximum number of requests shown. Older requests are dropped. */
 const SHOWN_MAX = 200;
 
-/** Requests of a call while they happen. Proxies record them only while this runs. */
+/** Shows the requests of a call in real time. Proxies record them only while the tap is running. */
 export function LiveRequests({ source, destination }: { source: string; destination: string }) {
   const [isRunning, setRunning] = useState(false);
   const [onlyFailures, setOnlyFailures] = useState(false);
@@ -35,7 +38,7 @@ export function LiveRequests({ source, destination }: { source: string; destinat
     isRunning,
     withQuery(`/v1/internal/ui/tap`, { source, destination, failures: onlyFailures ? "true" : "" }),
   );
-  // Paths may contain secrets, so reading is not enough. One end suffices.
+  // Paths may contain secrets, so tapping requires write permission on either the source or the destination.
   const missing = useMissingRight("service:write", destination);
   const missingSource = useMissingRight("service:write", source);
   if (missing && missingSource) return <MissingRightNote missing={missing} />;
@@ -95,7 +98,7 @@ export function LiveRequests({ source, destination }: { source: string; destinat
   );
 }
 
-/** Requests that arrive while it runs, newest first. */
+/** Polls the tap endpoint while `isRunning` is true. Returns the collected requests, newest first. */
 function useTap(isRunning: boolean, path: string): { rows: readonly LiveRequest[]; error: ApiError | undefined } {
   const [rows, setRows] = useState<readonly LiveRequest[]>([]);
   const [error, setError] = useState<ApiError>();

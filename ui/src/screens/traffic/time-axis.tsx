@@ -8,14 +8,17 @@ import { requestsPerStep } from "./call-list";
 
 interface TimeAxisProps {
   rows: readonly CallRow[];
-  /** They are not all calls. */
+  /** Whether a filter hides some of the calls. */
   isFiltered: boolean;
   series: ReadonlyMap<string, readonly StepCounts[]>;
   window: TimeWindow;
   onChoose: (millis: number | undefined) => void;
 }
 
-/** The last 15 minutes of all shown calls together, with changes as vertical lines. It stays in the window, so that the graph can be seen while choosing. */
+/**
+ * Shows the combined traffic of the visible calls over the last 15 minutes, with changes as vertical lines. The
+ * axis is sticky, so the graph stays visible while the user selects a time.
+ */
 export function TimeAxis({ rows, isFiltered, series, window, onChoose }: TimeAxisProps) {
   const sum = useMemo(() => sumOfSteps(rows.map((row) => series.get(row.key) ?? [])), [rows, series]);
   return (
@@ -42,7 +45,10 @@ export function TimeAxis({ rows, isFiltered, series, window, onChoose }: TimeAxi
   );
 }
 
-/** In a sum of many calls, some failures are always there; only waves of them have marks. */
+/**
+ * Failures and refusals below this share of the requests are not marked, because a sum of many calls always
+ * contains some.
+ */
 const NORMAL_SHARE = 0.05;
 
 function sumOfSteps(all: readonly (readonly StepCounts[])[]): StepCounts[] {

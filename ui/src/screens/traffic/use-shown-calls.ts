@@ -10,15 +10,15 @@ import type { ObservedTraffic } from "../../data/use-traffic";
 import { reportOfAgent, type AgentEdges } from "./agent-edges";
 
 interface ShownCalls {
-  /** All calls, and those that the filter selects. */
+  /** `rows` contains all calls, and `shown` contains the calls that match the filter. */
   rows: readonly CallRow[];
   shown: readonly CallRow[];
-  /** No server answers: these are the calls of this agent alone. */
+  /** True if no server is reachable, so that only the local agent's calls are shown. */
   isOwn: boolean;
   report: TrafficReport | undefined;
 }
 
-/** The value of `?status=` that selects a call. */
+/** Returns the status of a call as used by the `?status=` filter. */
 export function statusOf(row: CallRow): string {
   if (row.stopped) return stoppedWord(row);
   return isRefused(row)
@@ -32,7 +32,7 @@ export function statusOf(row: CallRow): string {
           : "healthy";
 }
 
-/** The calls that the page shows: those of the cluster, or of this agent while no server answers. */
+/** Returns the calls to show: the cluster's calls, or the local agent's calls while no server is reachable. */
 export function useShownCalls({ minute, rows: observed }: ObservedTraffic): ShownCalls {
   const isCutOff = minute.error?.kind === "unavailable";
   const own = useResource<AgentEdges>(isCutOff ? "/v1/agent/connect/edges" : undefined, ["traffic"]).data;
@@ -41,7 +41,7 @@ export function useShownCalls({ minute, rows: observed }: ObservedTraffic): Show
   const filtered = useFilter(rows, (row) => `${callTitle(row.source, row.destination)} ${row.subset}`, statusOf);
   const [filter] = useParameter("filter");
   const [status] = useParameter("status");
-  // The same list is not drawn again.
+  // Keep the array identity stable to avoid unnecessary renders.
   const shown = useMemo(() => filtered, [rows, filter, status]);
   return { rows, shown, isOwn: ownReport !== undefined, report: ownReport ?? minute.data };
 }
