@@ -5,7 +5,7 @@ import { defineConfig, type Plugin } from "vite";
 
 const folder = fileURLToPath(new URL(".", import.meta.url));
 
-/** Packages whose code is part of `app.js`. */
+/** Packages that are bundled into `app.js`. */
 const SHIPPED = ["preact", "@preact/signals", "@preact/signals-core"];
 
 /** Writes the licences of the shipped packages into `NOTICE`. */
@@ -26,11 +26,11 @@ function notice(): Plugin {
   };
 }
 
-/** The agent whose API the pages use in development. */
+/** Address of the agent to which the development server proxies API requests. */
 const AGENT = process.env.WEFT_HTTP_ADDR ?? "http://127.0.0.1:8500";
 const agent = new URL(AGENT.includes("://") ? AGENT : `http://${AGENT}`);
 
-/** In development, fills the agent's settings into the page, as the agent does with its own. */
+/** In development, copies the settings from the agent's UI page into the page that Vite serves. */
 function agentSettings(): Plugin {
   return {
     name: "weft-settings",
@@ -55,7 +55,7 @@ export default defineConfig({
   plugins: [notice(), agentSettings()],
   build: {
     target: "es2023",
-    // The agent embeds these files by name, and compresses them.
+    // Emit separate files with fixed names, because the agent embeds them by name and compresses them.
     assetsInlineLimit: 0,
     modulePreload: false,
     reportCompressedSize: false,
@@ -71,7 +71,7 @@ export default defineConfig({
   server: {
     host: "127.0.0.1",
     port: 5173,
-    // The agent refuses requests of pages from another origin.
+    // Rewrite the origin headers, because the agent rejects cross-origin requests.
     proxy: {
       "/v1/": {
         target: agent.origin,

@@ -12,7 +12,7 @@ test("the secret of a new token is shown until it is saved", () =>
     await page.getByLabel("Name", { exact: true }).fill("read-shop");
     await page.keyboard.press("Enter");
     await page.getByRole("button", { name: "Remove policy read-shop" }).waitFor();
-    // What is typed counts, also if it was not added.
+    // A typed name is included in the token even if Enter was not pressed.
     await page.getByLabel("Kind").selectOption("service");
     await page.getByLabel("Name", { exact: true }).fill("web");
     await page.getByRole("button", { name: "Create token" }).click();
@@ -27,7 +27,7 @@ test("the secret of a new token is shown until it is saved", () =>
     assert.equal(await secret.count(), 0);
   }));
 
-test("a policy describes its rights while its rules are written, and errors have their line", () =>
+test("policy editor previews permissions and shows the line of an error", () =>
   withPage({}, async (page, ui) => {
     await page.goto(`${ui}acls/policies/create`);
     await page.getByLabel("Name", { exact: true }).fill("shop-writer");
@@ -50,7 +50,7 @@ test("a policy describes its rights while its rules are written, and errors have
     await page.waitForURL(`${ui}acls/policies`);
   }));
 
-test("a record that was changed meanwhile is not overwritten", () =>
+test("concurrently modified policy is not overwritten", () =>
   withPage({}, async (page, ui, { api }) => {
     await page.goto(`${ui}acls/policies`);
     await page.getByRole("link", { name: "read-shop" }).click();
@@ -64,7 +64,7 @@ test("a record that was changed meanwhile is not overwritten", () =>
     assert.equal(await page.getByLabel("Description").inputValue(), "theirs");
   }));
 
-test("a copy of a role starts with its rights", () =>
+test("cloned role starts with the policies of the original", () =>
   withPage({}, async (page, ui) => {
     await page.goto(`${ui}acls/roles`);
     await page.getByRole("link", { name: "on-call" }).click();
@@ -74,7 +74,7 @@ test("a copy of a role starts with its rights", () =>
     await page.getByRole("heading", { level: 1, name: "on-call-copy" }).waitFor();
   }));
 
-test("without access control, the page has the way to turn it on", () =>
+test("token page explains how to enable ACLs when they are disabled", () =>
   withCluster(startEmpty, {}, async (page, ui) => {
     await page.goto(`${ui}acls/tokens`);
     await page.getByRole("heading", { name: "Access control is off" }).waitFor();

@@ -1,22 +1,26 @@
-// A browser, and the clusters that it shows. Needs `npm run build`, Debian's chromium (or CHROMIUM), and WEFT.
+// Starts the browser and the clusters for the tests. Requires `npm run build`, Debian's chromium (or a path in
+// CHROMIUM), and the path of the weft binary in WEFT.
 import { chromium } from "playwright-core";
 
 import { Machines } from "./cluster/machines.mjs";
 import { SHOP_HOST, startShop } from "./cluster/shop.mjs";
 
-/** Messages of the browser about statuses that stories expect, and about pages without HTTPS. */
+/** Console errors that do not fail a test: HTTP error statuses, and a warning about pages without HTTPS. */
 const EXPECTED = /the server responded with a status|Cross-Origin-Opener-Policy header has been ignored/;
 
-/** All stories share one browser and one shop, which start when the first one needs them. */
+/** All tests share one browser and one shop cluster, which are started on first use. */
 let browser, shopMachines, shop;
 
 export async function stopAll() {
   await Promise.all([browser?.then((started) => started.close()), shopMachines?.stop()]);
 }
 
-/** Calls `story` with a page. Fails if the page reports an error, breaks its security policy, or sends a request beyond `origin`. */
+/**
+ * Calls `story` with a new page. Fails if the page logs an error, violates its Content Security Policy, or sends a
+ * request to an origin other than `origin`.
+ */
 export async function withBrowser({ origin, token = "", width = 1_440, height = 900, theme = "light" }, story) {
-  // Chromium calls its vendor's hosts by itself. With these rules it reaches only the test's agents.
+  // Chromium contacts its vendor's hosts in the background. These rules restrict it to the test's agents.
   const rules = [`MAP ${SHOP_HOST} ${Machines.address(1)}`, "MAP * ~NOTFOUND", `EXCLUDE ${Machines.address("*")}`];
   const args = ["--no-sandbox", "--no-proxy-server", `--host-resolver-rules=${rules.join(",")}`];
   browser ??= chromium.launch({ executablePath: process.env.CHROMIUM ?? "/usr/bin/chromium", args });
@@ -28,7 +32,7 @@ export async function withBrowser({ origin, token = "", width = 1_440, height = 
       token,
     );
     const page = await context.newPage();
-    // Only a page that hangs takes this long, also on a busy machine.
+    // The timeout is long enough that only a hung page exceeds it, even on a busy machine.
     page.setDefaultTimeout(30_000);
     page.on("pageerror", (error) => faults.add(error.stack));
     page.on(
@@ -58,8 +62,8 @@ export async function withBrowser({ origin, token = "", width = 1_440, height = 
 }
 
 /**
- * Calls `story` with a page, the address of the shop's datacenter such as `http://127.0.53.1:8500/ui/dc1/`, and the shop.
- * `user`: `admin`, `reader` or `anonymous`.
+ * Calls `story` with a page, the UI's base URL (such as `http://127.0.53.1:8500/ui/dc1/`), and the shop cluster.
+ * `user` is `admin`, `reader` or `anonymous`.
  */
 export async function withPage({ user = "admin", host, ...options }, story) {
   shop ??= startShop((shopMachines = new Machines()));
@@ -73,7 +77,10 @@ export async function withPage({ user = "admin", host, ...options }, story) {
   }
 }
 
-/** For stories that need another cluster, or break one. `start` returns it with `ui`, the address of its datacenter. */
+/**
+ * Runs a test on a dedicated cluster, for tests that need a different setup or break the cluster. `start` returns
+ * the cluster, with the UI's base URL in `ui`.
+ */
 export async function withCluster(start, options, story) {
   const machines = new Machines();
   try {

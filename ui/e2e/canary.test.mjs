@@ -4,7 +4,7 @@ import test from "node:test";
 import { withPage } from "./browser.mjs";
 import { until } from "./cluster/machines.mjs";
 
-test("a canary is found from the routing, followed, and aborted; its changes are sentences", () =>
+test("canary page tracks progress and aborts the canary, and the change log lists each step", () =>
   withPage({}, async (page, ui, { api, startCanary }) => {
     await page.goto(`${ui}services/search/routing`);
     await page.getByRole("link", { name: "A canary sets these shares" }).click();

@@ -6,7 +6,7 @@ import { paymentShares } from "./cluster/shop.mjs";
 
 const SPLITTER = "/v1/config/service-splitter/payments";
 
-/** Gives v2 of payments half of the requests, and opens the dialog that undoes it. */
+/** Routes half of the requests to payments v2, then opens the dialog that reverts this change. */
 const openChange = async (page, ui, api) => {
   await api.put("/v1/config", paymentShares(50, 50));
   await page.goto(`${ui}changes?index=${(await api.get(SPLITTER)).ModifyIndex}`);
@@ -14,7 +14,7 @@ const openChange = async (page, ui, api) => {
   return page.getByRole("dialog", { name: "Restore service-splitter payments" });
 };
 
-test("a config entry is restored after a look at what would change", () =>
+test("restoring a config entry shows a preview and then reverts the entry", () =>
   withPage({}, async (page, ui, { api }) => {
     const dialog = await openChange(page, ui, api);
     await dialog
@@ -23,7 +23,7 @@ test("a config entry is restored after a look at what would change", () =>
     await dialog.getByRole("button", { name: "Restore" }).click();
     await page.getByText(/service-splitter payments is restored\. Applied to \d+ of \d+ prox/).waitFor();
     assert.deepEqual((await api.get(SPLITTER)).Splits, paymentShares(80, 20).Splits);
-    // The list does not move while the pointer is on it, which depends on where the dialog was.
+    // The list is paused while the pointer is over it, which depends on the position of the closed dialog.
     const newer = page.getByText(/^Show \d+ newer change/);
     const changed = page.getByRole("button", { name: /service-splitter payments: v1 gets 80 % \(was 50 %\)/ });
     await newer.or(changed).first().waitFor();
@@ -31,10 +31,10 @@ test("a config entry is restored after a look at what would change", () =>
     await changed.first().waitFor();
   }));
 
-test("an entry that was changed in the meantime is not overwritten", () =>
+test("restore does not overwrite a concurrently modified entry", () =>
   withPage({}, async (page, ui, { api }) => {
     const dialog = await openChange(page, ui, api);
-    // Another write gets there between the click and its request.
+    // Inject a concurrent write between the click and the request that it triggers.
     await page.route("**/v1/config?wait-for-proxies*", async (route) => {
       await api.put("/v1/config", paymentShares(99, 1));
       await route.continue();
@@ -44,7 +44,7 @@ test("an entry that was changed in the meantime is not overwritten", () =>
     assert.equal((await api.get(SPLITTER)).Splits[0].Weight, 99);
   }));
 
-test("changes are filtered by kind and text, and both are in the address", () =>
+test("change log filters by kind and text and stores the filters in the URL", () =>
   withPage({}, async (page, ui, { api }) => {
     await api.put("/v1/config", paymentShares(63, 37));
     await api.put("/v1/acl/policy", { Name: "listed" });

@@ -8,7 +8,7 @@ const SPLITTER = "config/service-splitter/payments";
 const shares = (v1, v2) => JSON.stringify(paymentShares(v1, v2));
 const stored = (api) => api.get(`/v1/${SPLITTER}`);
 
-test("an entry shows its effect before it is saved, and waits for the proxies", () =>
+test("entry editor previews the effect, and saving waits for the proxies", () =>
   withPage({}, async (page, ui, { api }) => {
     await page.goto(`${ui}config`);
     await page.getByRole("link", { name: "payments service-splitter" }).click();
@@ -26,7 +26,7 @@ test("an entry shows its effect before it is saved, and waits for the proxies", 
     assert.equal((await stored(api)).Splits[1].Weight, 50);
   }));
 
-test("a lost race shows both versions, and overwrites nothing by itself", () =>
+test("concurrent edit shows a conflict and blocks saving until it is resolved", () =>
   withPage({}, async (page, ui, { api }) => {
     await page.goto(`${ui}${SPLITTER}`);
     const text = page.getByLabel("Entry", { exact: true });
@@ -41,13 +41,13 @@ test("a lost race shows both versions, and overwrites nothing by itself", () =>
     assert.equal((await stored(api)).Splits[0].Weight, 50);
   }));
 
-test("without the agent, the text stays, and the outcome of a write is looked up", () =>
+test("save with an unknown outcome keeps the draft and offers to check the result", () =>
   withPage({}, async (page, ui) => {
     await page.goto(`${ui}${SPLITTER}`);
     const text = page.getByLabel("Entry", { exact: true });
     await text.fill(shares(50, 50));
     await page.getByText("50 % payments v2: app-2/payments-2").waitFor();
-    // As a gateway between browser and agent answers.
+    // Simulate the response of a reverse proxy that cannot reach the agent.
     const isWrite = (url) => url.pathname === "/v1/config";
     await page.route(isWrite, (route) => route.fulfill({ status: 503 }));
     await page.getByRole("button", { name: "Save" }).click();
@@ -62,7 +62,7 @@ test("without the agent, the text stays, and the outcome of a write is looked up
     await page.getByText(/Saved\. Applied to \d+ of \d+ prox/).waitFor();
   }));
 
-test("an entry is created from an example, and deleted after a look at the effect", () =>
+test("entry is created from a template and deleted after a preview", () =>
   withPage({}, async (page, ui) => {
     await page.goto(`${ui}config/create`);
     await page.getByLabel("Kind").selectOption("service-defaults");
@@ -79,7 +79,7 @@ test("an entry is created from an example, and deleted after a look at the effec
     assert.equal(await page.getByRole("link", { name: "stock service-defaults" }).count(), 0);
   }));
 
-test("problems come first, and routing shows a service's entries together", () =>
+test("entries with problems are listed first, and the routing page groups a service's entries", () =>
   withPage({}, async (page, ui, { api }) => {
     await api.put("/v1/config", { Kind: "service-defaults", Name: "web", BalanceInboundConnections: "exact_balance" });
     await page.goto(`${ui}config`);

@@ -7,10 +7,10 @@ import { startEmpty, startPair } from "./cluster/others.mjs";
 
 const entries = (page) => page.getByRole("region", { name: "Problems" }).getByRole("listitem");
 const entryOf = (page, name) => entries(page).filter({ has: page.getByRole("link", { name, exact: true }) });
-/** Figures change between two reads. */
+/** Masks the numbers in a text, because they change between two reads. */
 const withoutFigures = (text) => text.toLowerCase().replace(/[\d.,]+/g, "#");
 
-/** Records each heading that the page ever has. */
+/** Records every `h1` text that the page displays, and returns a function that lists them. */
 async function recordHeadings(page) {
   await page.addInitScript(() => {
     window.headings = new Set();
@@ -23,7 +23,7 @@ async function recordHeadings(page) {
   return () => page.evaluate(() => [...window.headings]);
 }
 
-test("the overview and the diagnostics show the agents' findings, and no others", () =>
+test("overview and diagnostics show exactly the findings that the agents report", () =>
   withPage({}, async (page, ui, { api }) => {
     const headings = await recordHeadings(page);
     for (const [screen, texts] of [
@@ -47,7 +47,7 @@ test("the overview and the diagnostics show the agents' findings, and no others"
     }
   }));
 
-test("consequences stand under their cause, every cause is shown, and only complete commands can be copied", () =>
+test("findings are grouped under their cause, and only complete commands can be copied", () =>
   withPage({}, async (page, ui) => {
     const finding = (Name, CausedBy, Hint) => ({
       Node: "",
@@ -82,7 +82,7 @@ test("consequences stand under their cause, every cause is shown, and only compl
       .waitFor();
   }));
 
-test("a refused call is explained, allowed, and then succeeds", () =>
+test("refused call is explained and succeeds after it is allowed", () =>
   withPage({}, async (page, ui, { callFromWeb }) => {
     await page.goto(`${ui}overview`);
     const entry = entryOf(page, "web → stock");
@@ -99,10 +99,10 @@ test("a refused call is explained, allowed, and then succeeds", () =>
     assert.equal(await callFromWeb("stock"), 200);
   }));
 
-test("a verdict that is not known looks like neither success nor failure", () =>
+test("unknown verdict is styled differently from success and failure", () =>
   withPage({}, async (page, ui) => {
     const looks = [];
-    // The agent's own explanation with each verdict in turn, since only the look is in question.
+    // Reuse the agent's real explanation and replace only the verdict, because only the styling is tested.
     let explanation;
     for (const [Verdict, word] of [
       ["works", "Works."],
@@ -123,7 +123,7 @@ test("a verdict that is not known looks like neither success nor failure", () =>
     for (const part of [0, 1]) assert.equal(new Set(looks.map((look) => look[part])).size, 3);
   }));
 
-test("a token that may not read all findings is not told that all is well", async () => {
+test("overview never shows 'All is well' when the token cannot read all findings", async () => {
   for (const user of ["reader", "anonymous"]) {
     await withPage({ user }, async (page, ui) => {
       const headings = await recordHeadings(page);
@@ -138,7 +138,7 @@ test("a token that may not read all findings is not told that all is well", asyn
   }
 });
 
-test("all is well when the agents find nothing", () =>
+test("overview shows 'All is well' when there are no findings", () =>
   withCluster(startEmpty, {}, async (page, ui, { api }) => {
     await page.goto(`${ui}overview`);
     await page.getByRole("heading", { level: 1, name: "All is well" }).waitFor();
@@ -146,7 +146,7 @@ test("all is well when the agents find nothing", () =>
     assert.deepEqual([Findings, Nodes.Pending ?? [], Nodes.Reported], [[], [], 1]);
   }));
 
-test("an agent that is gone is named, and only then can its node be removed", () =>
+test("node is reported and becomes removable after its agent crashes", () =>
   withCluster(startPair, {}, async (page, ui, { api, client }) => {
     await page.goto(`${ui}nodes/app-1`);
     await page.getByText(/alive for/).waitFor();

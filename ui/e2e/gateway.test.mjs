@@ -4,7 +4,7 @@ import { withPage } from "./browser.mjs";
 
 const section = (page, name) => page.getByRole("region", { name, exact: true });
 
-test("a gateway shows its status, the path of a request with its figures, and its certificates", () =>
+test("gateway page shows status, routes with request rates, and certificates", () =>
   withPage({}, async (page, ui) => {
     await page.goto(`${ui}services`);
     await page.getByRole("link", { name: /^edge/ }).click();
@@ -25,7 +25,7 @@ test("a gateway shows its status, the path of a request with its figures, and it
       .waitFor();
   }));
 
-test("a route that the gateway cannot serve has the servers' reason, also among the findings", () =>
+test("unattached route is shown with its reason on the gateway page and in diagnostics", () =>
   withPage({}, async (page, ui, { api }) => {
     await api.put("/v1/config", {
       Kind: "http-route",
@@ -44,7 +44,7 @@ test("a route that the gateway cannot serve has the servers' reason, also among 
     await page.getByRole("heading", { level: 1, name: "http-route lost" }).waitFor();
   }));
 
-test("a gateway's certificate that expires is a finding, and is named once it has expired", () =>
+test("expiring gateway certificate is reported as a finding and later shown as expired", () =>
   withPage({}, async (page, ui, shop) => {
     await shop.serveCertificate("short", 8);
     await page.goto(`${ui}overview`);

@@ -1,16 +1,19 @@
-// What can be wrong with any page.
+// Accessibility and layout checks that apply to every page.
 import { readFileSync } from "node:fs";
 import { createRequire } from "node:module";
 
 const AXE = readFileSync(createRequire(import.meta.url).resolve("axe-core/axe.min.js"), "utf8");
 
-/** Waits until the page has its heading and its data. */
+/** Waits until the page shows its heading and has loaded its data. */
 export async function loaded(page) {
   await page.getByRole("heading", { level: 1 }).waitFor();
   await page.waitForFunction(() => document.querySelector(".loading, [aria-busy=true]") === null);
 }
 
-/** Accessibility problems of these impacts. The page refuses foreign scripts, so axe comes in through the debugger. */
+/**
+ * Returns the axe accessibility violations with the given impacts. axe is injected through the DevTools protocol,
+ * because the page's Content Security Policy blocks other scripts.
+ */
 export async function accessibilityProblems(page, impacts = ["serious", "critical"]) {
   const session = await page.context().newCDPSession(page);
   const expression = `${(await page.evaluate(() => "axe" in window)) ? "" : AXE}; axe.run(document).then(({ violations }) => JSON.stringify(violations))`;
@@ -31,7 +34,10 @@ export async function accessibilityProblems(page, impacts = ["serious", "critica
   );
 }
 
-/** Text that the window or an element cuts off at its side. Text that can be scrolled to counts only if it marks the current page. */
+/**
+ * Returns the texts that are clipped horizontally by the window or by an element. Text that can be scrolled into
+ * view is reported only if it marks the current page.
+ */
 export function cutOffParts(page) {
   return page.evaluate(() => {
     const { scrollWidth, clientWidth } = document.documentElement;
@@ -51,7 +57,8 @@ export function cutOffParts(page) {
     const texts = document.createTreeWalker(document.body, NodeFilter.SHOW_TEXT);
     while (texts.nextNode()) {
       const { parentElement: element, data } = texts.currentNode;
-      // Hidden texts are for screen readers, and the colours of an editor scroll with its field.
+      // Skip text that is only for screen readers, and the editor's highlighting layer, which scrolls with its
+      // field.
       if (data.trim() === "" || !element.checkVisibility() || element.closest(".hidden, .skip, .editor-text")) continue;
       const range = document.createRange();
       range.selectNodeContents(texts.currentNode);
@@ -62,7 +69,7 @@ export function cutOffParts(page) {
   });
 }
 
-/** Texts of the traffic graph that cover each other, or a box that they do not belong to, as the browser has drawn them. */
+/** Returns the labels of the rendered traffic graph that overlap another label or another service's box. */
 export function coveredLabels(page) {
   return page.evaluate(() => {
     const covers = (a, b) =>

@@ -4,7 +4,7 @@ import test from "node:test";
 import { withPage } from "./browser.mjs";
 import { until } from "./cluster/machines.mjs";
 
-test("the list has the order in which intentions decide, and the default last", () =>
+test("intention list shows the default last and looks up the intention for a call", () =>
   withPage({}, async (page, ui) => {
     await page.goto(`${ui}intentions`);
     await page.getByRole("link", { name: "web → api" }).waitFor();
@@ -21,7 +21,7 @@ test("the list has the order in which intentions decide, and the default last", 
     assert.match(page.url(), /source=web&destination=api/);
   }));
 
-test("a sentence becomes an intention, with its effect before it is saved", () =>
+test("new intention is previewed and allows the call once saved", () =>
   withPage({}, async (page, ui, { callFromWeb }) => {
     await page.goto(`${ui}intentions`);
     await page.getByRole("link", { name: "New intention" }).focus();
@@ -37,9 +37,9 @@ test("a sentence becomes an intention, with its effect before it is saved", () =
     assert.equal(await callFromWeb("stock"), 200);
   }));
 
-test("rules for requests are made from what was seen", () =>
+test("HTTP rules of an intention are generated from observed requests", () =>
   withPage({}, async (page, ui, { api }) => {
-    // Proxies count the paths of requests that pass.
+    // Enable audit mode, because proxies only record the paths of requests that they forward.
     await api.put("/v1/config", { Kind: "mesh", Meta: { "weft-mode": "audit" } });
     await until("the paths are known", async () =>
       (await api.get("/v1/internal/ui/calls")).Calls.some(
@@ -70,7 +70,7 @@ test("rules for requests are made from what was seen", () =>
     assert.ok(entry.Sources.some((source) => source.Name === "api"));
   }));
 
-test("calls without an intention are allowed together", () =>
+test("calls without an intention can be allowed in bulk", () =>
   withPage({}, async (page, ui, { callFromWeb }) => {
     await page.goto(`${ui}intentions`);
     await page.getByRole("heading", { name: "1 call without an intention" }).waitFor();
@@ -82,7 +82,7 @@ test("calls without an intention are allowed together", () =>
     assert.equal(await callFromWeb("stock"), 200);
   }));
 
-test("audit mode is turned on and off", () =>
+test("audit mode can be turned on and off", () =>
   withPage({}, async (page, ui) => {
     await page.goto(`${ui}intentions`);
     await page.getByRole("button", { name: "Turn it on for all services…" }).click();
@@ -93,7 +93,7 @@ test("audit mode is turned on and off", () =>
     await page.getByRole("heading", { name: "Audit mode: off" }).waitFor();
   }));
 
-test("addresses of Consul's UI open the same intentions", () =>
+test("Consul UI URLs open the corresponding intentions", () =>
   withPage({}, async (page, ui, { api }) => {
     for (const id of ["default:default:api:default:default:currency", "default:api:default:currency"]) {
       await page.goto(`${ui}intentions/${id}`);

@@ -6,7 +6,7 @@ import { withPage } from "./browser.mjs";
 const write = (api, key, data) => api.put(`/v1/kv/${key}`, data);
 const valueOf = async (api, key) => (await api.send("GET", `/v1/kv/${key}?raw`)).text();
 
-test("keys with unusual names are found, changed and deleted", () =>
+test("keys with special characters can be opened, edited and deleted", () =>
   withPage({}, async (page, ui, { api }) => {
     const names = {
       "a b%#?": "a%20b%25%23%3F",
@@ -20,7 +20,7 @@ test("keys with unusual names are found, changed and deleted", () =>
       for (const part of name.split(/(?<=\/)/))
         await page.locator(".kv-list").getByRole("link", { name: part, exact: true }).click();
       await page.getByRole("heading", { level: 1, name: `odd/${name}` }).waitFor();
-      // A bookmark of this address opens the same key.
+      // Reload to check that the URL alone opens the same key.
       await page.reload();
       await page.getByLabel("Value", { exact: true }).fill(`new ${name}`);
       await page.getByRole("button", { name: "Save" }).click();
@@ -33,7 +33,7 @@ test("keys with unusual names are found, changed and deleted", () =>
     }
   }));
 
-test("a lost race shows both versions, and keeps the own text", () =>
+test("concurrent write to a key shows a diff and keeps the draft", () =>
   withPage({}, async (page, ui, { api }) => {
     await write(api, "race/color", "red");
     await page.goto(`${ui}kv/race/color/edit`);
@@ -47,7 +47,7 @@ test("a lost race shows both versions, and keeps the own text", () =>
     await page.getByRole("button", { name: "Save" }).click();
     await page.getByText("Saved race/color").waitFor();
     assert.equal(await valueOf(api, "race/color"), "green");
-    // The same with a key that is gone.
+    // A concurrent deletion of the key also shows a conflict.
     await field.fill("yellow");
     await api.delete("/v1/kv/race/color");
     await page.getByRole("heading", { name: "This key was deleted in the meantime" }).waitFor();
@@ -55,7 +55,7 @@ test("a lost race shows both versions, and keeps the own text", () =>
     await page.waitForURL(`${ui}kv/race/`);
   }));
 
-test("flags above 2^53 survive a change of the value", () =>
+test("flags above 2^53 are preserved when the value is edited", () =>
   withPage({}, async (page, ui, { api }) => {
     const flags = "18446744073709551615";
     await write(api, `flagged?flags=${flags}`, "one");
@@ -68,7 +68,7 @@ test("flags above 2^53 survive a change of the value", () =>
     assert.ok((await (await api.send("GET", "/v1/kv/flagged")).text()).includes(flags));
   }));
 
-test("deleting a folder counts its keys, and leaves similar names", () =>
+test("deleting a folder shows the key count and keeps keys with similar names", () =>
   withPage({}, async (page, ui, { api }) => {
     for (const key of ["tree/limits/a", "tree/limits/b/c", "tree/limits-old", "tree/limits"])
       await write(api, key, "x");
@@ -81,7 +81,7 @@ test("deleting a folder counts its keys, and leaves similar names", () =>
     assert.deepEqual(await api.get("/v1/kv/tree/?keys"), ["tree/limits", "tree/limits-old"]);
   }));
 
-test("a new key is JSON with an error, and an existing one is not replaced", () =>
+test("creating a key warns about invalid JSON and does not overwrite an existing key", () =>
   withPage({}, async (page, ui, { api }) => {
     await write(api, "new/taken", "x");
     await page.goto(`${ui}kv/new/`);
@@ -101,7 +101,7 @@ test("a new key is JSON with an error, and an existing one is not replaced", () 
     assert.equal(await valueOf(api, "new/free/one"), '{ "a": 1 }');
   }));
 
-test("bytes that are not text are shown as numbers, and can be downloaded", () =>
+test("binary value is shown as hex and can be downloaded", () =>
   withPage({}, async (page, ui, { api }) => {
     const bytes = Buffer.from([0x89, 0x50, 0x4e, 0x47, 0xff]);
     await write(api, "bytes/logo", bytes);

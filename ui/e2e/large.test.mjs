@@ -5,7 +5,7 @@ import { withCluster } from "./browser.mjs";
 import { BROKEN_SERVICES, serviceName, startEmpty, startLarge, transact } from "./cluster/others.mjs";
 import { coveredLabels } from "./inspect.mjs";
 
-test("of 300 services, the failing calls are in view, at most 150 boxes are drawn, and the keyboard opens a group", () =>
+test("graph of 300 services shows the failing calls and draws at most 150 boxes", () =>
   withCluster(startLarge, {}, async (page, ui) => {
     await page.goto(`${ui}traffic`);
     const group = page.getByRole("button", { name: /^shop \d+ services/ });
@@ -34,7 +34,7 @@ test("of 300 services, the failing calls are in view, at most 150 boxes are draw
     assert.match(await page.evaluate(() => document.activeElement.dataset.box), /^shop/);
   }));
 
-test("3,000 nodes filter at once, only those in the window are drawn, and on a phone their columns fill the page", () =>
+test("list of 3,000 nodes renders only visible rows and filters within one frame", () =>
   withCluster(startEmpty, {}, async (page, ui, { api }) => {
     await transact(
       api,
@@ -59,7 +59,7 @@ test("3,000 nodes filter at once, only those in the window are drawn, and on a p
     assert.equal(await page.getByRole("row").count(), 12);
   }));
 
-test("in a folder of 10,000 keys, the list stays while keys are opened", () =>
+test("opening a key in a folder of 10,000 keys preserves the filter and focus", () =>
   withCluster(startEmpty, {}, async (page, ui, { api }) => {
     await transact(
       api,

@@ -5,7 +5,7 @@ import { withCluster } from "./browser.mjs";
 import { registerInMesh } from "./cluster/machines.mjs";
 import { startEmpty } from "./cluster/others.mjs";
 
-test("a namespace is chosen in the header, and stays in the address", () =>
+test("namespace selected in the header is kept in the URL", () =>
   withCluster(startEmpty, {}, async (page, ui, { api }) => {
     const choice = page.getByRole("combobox", { name: "Namespace" });
     const service = (name) =>

@@ -2,7 +2,7 @@ import test from "node:test";
 
 import { withPage } from "./browser.mjs";
 
-test("sessions of a node end after a question", () =>
+test("session on a node is destroyed after confirmation", () =>
   withPage({}, async (page, ui, { api }) => {
     await api.put("/v1/session/create", { Name: "scheduler", Node: "app-2" });
     await page.goto(`${ui}nodes/app-2/lock-sessions`);

@@ -4,7 +4,7 @@ import test from "node:test";
 import { withPage } from "./browser.mjs";
 import { accessibilityProblems, coveredLabels, cutOffParts, loaded } from "./inspect.mjs";
 
-/** One address of each screen. */
+/** One URL path for each screen. */
 const SCREENS = [
   "overview",
   "overview/server-status",
@@ -34,7 +34,7 @@ const SCREENS = [
   "peers",
   "diagnostics",
 ];
-/** Further tabs and forms, which are made of the same parts. */
+/** Additional tabs and forms. They reuse the components of the screens above, so they are only checked for clipping. */
 const PARTS = [
   "services/stock/intentions",
   "services/payments/instances/app-2/payments-1/health-checks",
@@ -56,7 +56,7 @@ const PARTS = [
   "proxies/app-1/web-sidecar-proxy",
 ];
 
-/** The problems that `inspect` finds on these screens. */
+/** Opens each screen and returns the problems that `inspect` reports. */
 async function problemsOf(options, screens, inspect) {
   const problems = [];
   await withPage(options, async (page, ui, { api }) => {
@@ -72,7 +72,7 @@ async function problemsOf(options, screens, inspect) {
   return problems;
 }
 
-/** Problems of accessibility in both themes, and covered labels. */
+/** Returns overlapping graph labels and the accessibility violations in both themes. */
 async function visibleProblems(page) {
   const problems = await coveredLabels(page);
   for (const colorScheme of ["light", "dark"]) {
@@ -82,11 +82,11 @@ async function visibleProblems(page) {
   return problems;
 }
 
-test("each screen is accessible and keeps its security policy", async () => {
+test("no screen has accessibility or Content Security Policy violations", async () => {
   assert.deepEqual(await problemsOf({}, SCREENS, visibleProblems), []);
 });
 
-test("at 360 pixels too, where nothing is cut off, and the current screen and tab are in view", async () => {
+test("screens are accessible and have no clipped text at a width of 360 pixels", async () => {
   assert.deepEqual(
     await problemsOf({ width: 360 }, SCREENS, async (page) => [
       ...(await cutOffParts(page)),
@@ -97,7 +97,7 @@ test("at 360 pixels too, where nothing is cut off, and the current screen and ta
   assert.deepEqual(await problemsOf({ width: 360 }, PARTS, cutOffParts), []);
 });
 
-test("the search for cut text finds some", () =>
+test("cutOffParts detects clipped text", () =>
   withPage({ width: 360 }, async (page, ui) => {
     await page.goto(`${ui}diagnostics`);
     await loaded(page);

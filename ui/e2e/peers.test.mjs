@@ -4,7 +4,7 @@ import test from "node:test";
 import { withCluster, withPage } from "./browser.mjs";
 import { startEmpty } from "./cluster/others.mjs";
 
-test("each peered cluster has its state and what it shares", () =>
+test("peer list shows the state and shared services of each peer", () =>
   withPage({}, async (page, ui, { api }) => {
     await api.post("/v1/peering/token", { PeerName: "north" });
     await page.goto(`${ui}peers`);
@@ -19,7 +19,7 @@ test("each peered cluster has its state and what it shares", () =>
     await api.delete("/v1/peering/north");
   }));
 
-test("calls of a peer's service are in the row of their intention", () =>
+test("calls from a peer's service are counted in the row of the matching intention", () =>
   withPage({}, async (page, ui) => {
     await page.goto(`${ui}intentions`);
     await page
@@ -37,7 +37,7 @@ test("calls of a peer's service are in the row of their intention", () =>
     await page.getByRole("row", { name: "all others" }).getByText("no calls").waitFor();
   }));
 
-test("without peers, the page names the command for the first one", () =>
+test("empty peer list shows the command that creates a peering token", () =>
   withCluster(startEmpty, {}, async (page, ui) => {
     await page.goto(`${ui}peers`);
     await page.getByRole("heading", { name: "No peered clusters" }).waitFor();

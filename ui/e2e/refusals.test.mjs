@@ -4,14 +4,14 @@ import test from "node:test";
 import { withPage } from "./browser.mjs";
 import { until } from "./cluster/machines.mjs";
 
-/** What the agent says about the latest of these requests. */
+/** Waits for a refusal that matches `isWanted` and returns the cause that the agent reports for the latest match. */
 const causeOf = (api, isWanted) =>
   until(
     "the agent names a cause",
     async () => (await api.get("/v1/internal/ui/refusals")).Refusals.find(isWanted)?.Cause,
   );
 
-test("the cause of refusals is found, its requests are shown, and the call is allowed", () =>
+test("refusals page shows the cause of a denied request and can allow the call", () =>
   withPage({}, async (page, ui, { api, callFromWeb }) => {
     await page.goto(`${ui}refusals?status=refused`);
     await page.getByRole("button", { name: "web → stock", exact: true }).first().click();
@@ -35,7 +35,7 @@ test("the cause of refusals is found, its requests are shown, and the call is al
     assert.equal(await callFromWeb("stock"), 200);
   }));
 
-test("an application's error is not blamed on the intention that allows the call", () =>
+test("application error is not attributed to the intention that allows the call", () =>
   withPage({}, async (page, ui, { api }) => {
     const cause = await causeOf(api, ({ Destination, Status }) => Destination === "payments" && Status === 500);
     await page.goto(`${ui}refusals?service=payments`);
@@ -44,7 +44,7 @@ test("an application's error is not blamed on the intention that allows the call
     assert.doesNotMatch(await row.innerText(), /intention|Allow/);
   }));
 
-test("requests that audit mode lets through are marked", () =>
+test("requests allowed only by audit mode are marked as audited", () =>
   withPage({}, async (page, ui, { api }) => {
     await api.put("/v1/config", { Kind: "mesh", Meta: { "weft-mode": "audit" } });
     await page.goto(`${ui}refusals?status=audited`);

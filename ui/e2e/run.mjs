@@ -1,4 +1,4 @@
-// Runs the stories of all files, or of those that are named, in one process, so that they share a cluster:
+// Runs all test files, or the named ones, in a single process so that they share a cluster:
 //   WEFT=../target/debug/weft npm run e2e -- kv shell
 import { readdirSync } from "node:fs";
 import { after } from "node:test";

@@ -1,7 +1,7 @@
-// Makes the pictures of the README and the guide, in docs/src/images/:
+// Generates the screenshots for the README and the guide in docs/src/images/:
 //   npm run build && WEFT=../target/debug/weft npm run screenshots -- 10
-// They show the shop of the browser tests after so many minutes of traffic.
-// Needs Debian's webp, and fonts-noto-core, with which text looks as on most desktops.
+// The screenshots show the shop cluster of the browser tests after the given number of minutes of traffic.
+// Requires the Debian packages webp and fonts-noto-core. The fonts make text look as it does on most desktops.
 import { execFileSync } from "node:child_process";
 import { mkdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
@@ -12,7 +12,10 @@ const IMAGES = join(import.meta.dirname, "../../docs/src/images");
 const BYTES_MAX = 150_000;
 const minutes = Number(process.argv[2] ?? 10);
 
-/** By file name. They are compressed at the end, because that blocks the shop's applications, which run in this process. */
+/**
+ * Screenshots by file name. They are compressed at the end, because compression blocks the shop's applications,
+ * which run in this process.
+ */
 const pictures = new Map();
 
 function save(png, name) {
@@ -27,7 +30,7 @@ try {
   await withPage({ width: 1_280, height: 1_000 }, async (page, ui) => {
     await page.waitForTimeout(minutes * 60_000);
     await page.goto(`${ui}overview`);
-    // The agents report only while somebody looks.
+    // Wait for data to arrive, because agents report only while the UI is open.
     await page.waitForTimeout(20_000);
     const refused = page.getByRole("listitem").filter({ has: page.getByRole("link", { name: "web → stock" }) });
     await refused.waitFor();

@@ -5,7 +5,7 @@ import { withPage } from "./browser.mjs";
 import { until } from "./cluster/machines.mjs";
 import { cutOffParts, loaded } from "./inspect.mjs";
 
-test("the faulty version of a service is found from its callers to its instance", () =>
+test("failing version of a service can be traced from a caller to its instance", () =>
   withPage({}, async (page, ui) => {
     await page.goto(`${ui}services`);
     await page.getByText("of v2").waitFor();
@@ -25,7 +25,7 @@ test("the faulty version of a service is found from its callers to its instance"
       .waitFor();
   }));
 
-test("a service has charts that the keyboard can read, and nothing on its page is cut off", () =>
+test("service charts are keyboard accessible and no text is clipped", () =>
   withPage({}, async (page, ui) => {
     await page.goto(`${ui}services/web`);
     const chart = (name) => page.getByRole("slider", { name: `${name} over time` });
@@ -38,7 +38,7 @@ test("a service has charts that the keyboard can read, and nothing on its page i
     assert.deepEqual(await cutOffParts(page), []);
   }));
 
-test("a check shows its earlier states", () =>
+test("health check shows its status history", () =>
   withPage({}, async (page, ui, { back }) => {
     await back.put("/v1/agent/service/register", { Name: "batch", Check: { TTL: "10m", Status: "passing" } });
     const status = async () => (await back.get("/v1/health/checks/batch"))[0].Status;
@@ -56,7 +56,7 @@ test("a check shows its earlier states", () =>
     await back.put("/v1/agent/service/deregister/batch");
   }));
 
-test("a refused caller is allowed on the page of the service that refuses it", () =>
+test("refused caller can be allowed from the page of the called service", () =>
   withPage({}, async (page, ui) => {
     await page.goto(`${ui}services/stock/intentions`);
     await page.getByText("denied by default").waitFor();
@@ -65,7 +65,7 @@ test("a refused caller is allowed on the page of the service that refuses it", (
     await page.getByRole("link", { name: "web", exact: true }).waitFor();
   }));
 
-test("maintenance is offered where it works, else its command", () =>
+test("maintenance can be toggled on the local agent, and other agents show the command", () =>
   withPage({}, async (page, ui) => {
     await page.goto(`${ui}services/payments/instances/app-2/payments-1`);
     await page.getByRole("button", { name: "Maintenance…" }).click();
@@ -81,7 +81,7 @@ test("maintenance is offered where it works, else its command", () =>
     await page.getByRole("button", { name: "Maintenance…" }).waitFor();
   }));
 
-test("addresses of Consul's UI open the parts of a service", () =>
+test("Consul UI URLs open the corresponding service and node tabs", () =>
   withPage({}, async (page, ui) => {
     const current = () =>
       page
@@ -111,7 +111,7 @@ test("addresses of Consul's UI open the parts of a service", () =>
     assert.equal(await page.getByRole("link", { name: "payments" }).count(), 0);
   }));
 
-test("markup in names, tags and check output stays text", () =>
+test("HTML in names, tags and check output is rendered as text", () =>
   withPage({}, async (page, ui, { api }) => {
     const name = "<img src=x onerror=alert(1)>";
     await api.put("/v1/catalog/register", {

@@ -3,7 +3,7 @@ import test from "node:test";
 
 import { withPage } from "./browser.mjs";
 
-test("a session is ended from the key that it has locked", () =>
+test("session can be opened and destroyed from the key that it locks", () =>
   withPage({}, async (page, ui, { api }) => {
     const { ID } = await api.put("/v1/session/create", { Name: "nightly", TTL: "30s" });
     await api.put(`/v1/kv/locks/nightly?acquire=${ID}`, "app-1");
@@ -19,7 +19,7 @@ test("a session is ended from the key that it has locked", () =>
     assert.ok(left.every((session) => session.ID !== ID));
   }));
 
-test("the list names the keys that sessions hold", () =>
+test("session list links to the keys that each session locks", () =>
   withPage({}, async (page, ui, { api }) => {
     const { ID } = await api.put("/v1/session/create", { Name: "scheduler" });
     await api.put(`/v1/kv/app/leader?acquire=${ID}`, "app-1");

@@ -5,7 +5,7 @@ import { withCluster, withPage } from "./browser.mjs";
 import { startDatacenters, startTwoServers } from "./cluster/others.mjs";
 import { SHOP_HOST } from "./cluster/shop.mjs";
 
-test("the keyboard finds a service, and the focus moves to its heading", () =>
+test("keyboard search opens a service and focuses its heading", () =>
   withPage({}, async (page, ui) => {
     await page.goto(`${ui}overview`);
     await page.getByRole("heading", { level: 1, name: /needs? attention/ }).waitFor();
@@ -18,7 +18,7 @@ test("the keyboard finds a service, and the focus moves to its heading", () =>
     assert.equal(await page.evaluate(() => document.activeElement.textContent), "payments");
   }));
 
-test("arrow keys follow the calls of the graph", () =>
+test("arrow keys move the focus along the edges of the graph", () =>
   withPage({}, async (page, ui) => {
     await page.goto(`${ui}overview`);
     await page.locator("[data-box=edge]").focus();
@@ -35,7 +35,7 @@ test("arrow keys follow the calls of the graph", () =>
     await page.locator("[data-box=currency]").focus();
     assert.equal(await boxAfter("ArrowLeft"), "api");
     const called = await boxAfter("ArrowRight");
-    // The topmost box of a column has none above it.
+    // If the box is the topmost in its column, ArrowUp does nothing, so move down instead.
     const above = await boxAfter("ArrowUp");
     const other = above === called ? await boxAfter("ArrowDown") : above;
     assert.notEqual(other, called);
@@ -43,7 +43,7 @@ test("arrow keys follow the calls of the graph", () =>
     await page.waitForURL(`${ui}services/${other}`);
   }));
 
-test("an earlier moment is part of the address", () =>
+test("selecting an earlier time stores it in the URL", () =>
   withPage({}, async (page, ui) => {
     await page.goto(`${ui}overview`);
     await page.getByRole("slider", { name: "Selected time" }).focus();
@@ -54,7 +54,7 @@ test("an earlier moment is part of the address", () =>
     await page.getByRole("heading", { name: "Traffic in the last minute" }).waitFor();
   }));
 
-test("without a token, the missing right is named, and signing in shows the data", () =>
+test("anonymous user sees the missing permission, and the data after signing in", () =>
   withPage({ user: "anonymous" }, async (page, ui, { token }) => {
     await page.goto(`${ui}acls/policies?token=stolen`);
     await page.getByText("Your token lacks acl:read").waitFor();
@@ -72,14 +72,14 @@ test("without a token, the missing right is named, and signing in shows the data
     await other.getByRole("link", { name: "read-shop" }).waitFor();
   }));
 
-test("rows that the token may not read are counted", () =>
+test("list shows the number of rows that ACLs hide", () =>
   withPage({ user: "reader" }, async (page, ui) => {
     await page.goto(`${ui}services`);
     await page.getByText("more rows that your token may not read").waitFor();
     assert.equal(await page.getByRole("row").count(), 3);
   }));
 
-test("without a token, an empty list does not say that there is nothing", () =>
+test("empty list prompts an anonymous user to sign in", () =>
   withPage({ user: "anonymous" }, async (page, ui) => {
     for (const screen of ["services", "nodes", "services/web"]) {
       await page.goto(ui + screen);
@@ -88,7 +88,7 @@ test("without a token, an empty list does not say that there is nothing", () =>
     }
   }));
 
-test("commands are copied on pages without HTTPS, too, also within a dialog", () =>
+test("copy button works without HTTPS, including inside a dialog", () =>
   withPage({ host: SHOP_HOST }, async (page, ui) => {
     await page.goto(`${ui}overview`);
     assert.equal(await page.evaluate(() => "clipboard" in navigator), false);
@@ -109,13 +109,14 @@ test("commands are copied on pages without HTTPS, too, also within a dialog", ()
     assert.match(await field.inputValue(), /^weft intention create .*web stock$/);
   }));
 
-test("without a leader, the data stays and has its time, and the overview does not say that all is well", () =>
+test("after the leader is lost, lists keep stale data and the overview shows a warning", () =>
   withCluster(startTwoServers, {}, async (page, ui, { other }) => {
     await page.goto(`${ui}nodes`);
     await page.getByRole("link", { name: "server-2" }).waitFor();
-    // Only an open stream notices the change.
+    // Wait for the event stream to open, because the UI learns of the leader loss through the stream.
     await page.getByText(/Live, \d\d:/).waitFor();
-    // The list is read once more within 5 s of that, which must not be what notices the loss.
+    // The list reloads once within 5 s of the stream opening. Wait for that reload, so that only the stream can
+    // detect the leader loss.
     await page.waitForTimeout(5_500);
     await other.crash();
     await page.getByText(/No leader since \d\d:\d\d:\d\d/).waitFor();
@@ -124,7 +125,7 @@ test("without a leader, the data stays and has its time, and the overview does n
     await page.getByRole("heading", { level: 1, name: /needs? attention|Not everything could be checked/ }).waitFor();
   }));
 
-test("addresses of Consul's UI open the same screens", () =>
+test("Consul UI URLs open the corresponding screens", () =>
   withPage({}, async (page, ui) => {
     const base = ui.replace("dc1/", "");
     for (const old of ["#/dc1/nodes", "~default/dc1/nodes", "nodes", "dc1/nodes/"]) {
@@ -134,7 +135,7 @@ test("addresses of Consul's UI open the same screens", () =>
     }
   }));
 
-test("another datacenter is chosen in the header, and its pages do not ask this agent about itself", () =>
+test("pages of a remote datacenter do not call the local /v1/agent endpoints", () =>
   withCluster(startDatacenters, {}, async (page, ui) => {
     const there = ui.replace("/dc1/", "/dc2/");
     await page.goto(`${ui}nodes/server-1`);
@@ -158,7 +159,7 @@ test("another datacenter is chosen in the header, and its pages do not ask this 
     await page.waitForURL(`${ui}nodes`);
   }));
 
-test("markup in names stays text", () =>
+test("HTML in key and service names is rendered as text", () =>
   withPage({}, async (page, ui, { api }) => {
     const name = "<img src=x onerror=alert(1)>";
     await api.put(`/v1/kv/app/${encodeURIComponent(name)}`, "x");

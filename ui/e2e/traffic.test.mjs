@@ -8,7 +8,7 @@ import { paymentShares } from "./cluster/shop.mjs";
 
 const focused = (page) => page.evaluate(() => document.activeElement.textContent);
 
-test("a change is marked on the time axis", () =>
+test("config change is marked on the time axis", () =>
   withPage({}, async (page, ui, { api }) => {
     await api.put("/v1/config", paymentShares(79, 21));
     await page.goto(`${ui}traffic`);
@@ -16,8 +16,9 @@ test("a change is marked on the time axis", () =>
     await page.getByRole("link", { name: /v2 gets 21 %/ }).waitFor();
   }));
 
-// With a cluster of its own, which is younger than the time axis. On a slow machine, the shop is not.
-test("an earlier moment shows the graph as it was then", () =>
+// Uses a new cluster, so that the time axis starts before the first call. On a slow machine, the shared shop
+// cluster is too old for that.
+test("selecting an earlier time shows the graph for that time", () =>
   withCluster(startPair, {}, async (page, ui) => {
     await page.goto(`${ui}traffic`);
     await page.locator("[data-box=cart]").waitFor();
@@ -29,7 +30,7 @@ test("an earlier moment shows the graph as it was then", () =>
     await page.locator("[data-box=cart]").waitFor();
   }));
 
-test("an explicit deny is shown as intended, and a deny for all sources as a missing intention", () =>
+test("explicit deny is shown as denied, and a wildcard deny as refused", () =>
   withCluster(startPair, {}, async (page, ui, { api, client }) => {
     await api.put("/v1/config?wait-for-proxies=10s", {
       Kind: "service-intentions",
@@ -66,9 +67,9 @@ test("an explicit deny is shown as intended, and a deny for all sources as a mis
     await page.getByRole("complementary").getByText("100 %", { exact: true }).waitFor();
   }));
 
-test("a call that has stopped stays in the graph and the table", () =>
+test("stopped call remains in the graph and the table", () =>
   withPage({}, async (page, ui, { api }) => {
-    // The report of a later minute without the call, so that the story need not wait for one.
+    // Mock the report of a later minute without the call, so that the test does not have to wait for one.
     const minute = await api.get("/v1/internal/ui/traffic?window=1m");
     const json = {
       ...minute,
@@ -85,7 +86,7 @@ test("a call that has stopped stays in the graph and the table", () =>
       .waitFor();
   }));
 
-test("outside clients, gateways and status codes are shown", () =>
+test("traffic page shows outside clients, gateways and status codes", () =>
   withPage({}, async (page, ui) => {
     await page.goto(`${ui}traffic`);
     await page.locator("[data-box=edge]", { hasText: "API gateway" }).focus();
@@ -95,7 +96,7 @@ test("outside clients, gateways and status codes are shown", () =>
     await page.getByRole("row", { name: "api calls payments v2" }).getByText("500", { exact: true }).waitFor();
   }));
 
-test("a chosen call has its figures, route and live requests beside the graph", () =>
+test("selecting a call opens a panel with its metrics, route and live requests", () =>
   withPage({}, async (page, ui) => {
     await page.goto(`${ui}traffic?status=failing`);
     await page.getByRole("link", { name: "api calls payments v2" }).focus();
@@ -124,7 +125,7 @@ test("a chosen call has its figures, route and live requests beside the graph", 
     assert.match(await focused(page), /^api.*payments v2$/);
   }));
 
-test("below 700 pixels, the list stands for the graph, and a call covers the page", () =>
+test("narrow window hides the graph and opens a call in a dialog", () =>
   withPage({ width: 360 }, async (page, ui) => {
     await page.goto(`${ui}traffic`);
     await page.getByRole("link", { name: "web calls stock" }).click();
@@ -139,7 +140,7 @@ test("below 700 pixels, the list stands for the graph, and a call covers the pag
     await page.waitForURL(`${ui}traffic`);
   }));
 
-test("without servers, the agent's own calls are shown", () =>
+test("traffic page falls back to the local agent's calls when the servers are down", () =>
   withCluster(
     async (machines) => startPair(machines).then((pair) => ({ ...pair, ui: pair.client.ui })),
     {},

@@ -1,4 +1,4 @@
-// Fails if ui/dist/ is not what the sources give, or if it is too large for the binary: npm run same
+// Fails if ui/dist/ differs from a fresh build, or is too large to embed in the binary. Usage: npm run same
 import { mkdtempSync, readdirSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";

@@ -1,4 +1,4 @@
-// Runs the shop of the browser tests until Ctrl-C: WEFT=../target/debug/weft npm run shop
+// Runs the shop cluster of the browser tests until Ctrl-C. Usage: WEFT=../target/debug/weft npm run shop
 import { Machines } from "../e2e/cluster/machines.mjs";
 import { startShop } from "../e2e/cluster/shop.mjs";
 

@@ -1,6 +1,7 @@
-// Pictures of screens in light and dark, with what is cut off or covered, and what axe and the console report:
+// Takes screenshots in both themes, and reports clipped or overlapping text, axe violations and console errors:
 //   npm run build && npm run shots -- overview services/payments --widths=360,1440
-// They are in ui/shots/. They show the agent at WEFT_HTTP_ADDR with WEFT_HTTP_TOKEN, or else a new shop, which needs WEFT.
+// Screenshots are written to ui/shots/. The script uses the agent at WEFT_HTTP_ADDR with WEFT_HTTP_TOKEN. If no
+// address is set, it starts a shop cluster, which requires WEFT.
 import { mkdirSync } from "node:fs";
 import { join } from "node:path";
 import { parseArgs } from "node:util";
@@ -19,7 +20,7 @@ const { values, positionals } = parseArgs({
 const paths = positionals.length > 0 ? positionals : ["overview", "services", "nodes"];
 const folder = join(import.meta.dirname, "../shots");
 mkdirSync(folder, { recursive: true });
-/** The rest of a long list looks the same. */
+/** Maximum screenshot height in pixels. Longer pages only add more list rows. */
 const HEIGHT_MAX = 2_400;
 
 function withScreens(options, story) {

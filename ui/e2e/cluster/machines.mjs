@@ -1,4 +1,4 @@
-// Agents and applications on loopback addresses, and their end. Needs WEFT, the path of the program.
+// Starts and stops agents and applications on loopback addresses. Requires the path of the weft binary in WEFT.
 import { execFile, spawn } from "node:child_process";
 import { mkdtempSync, openSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { createServer } from "node:http";
@@ -7,12 +7,15 @@ import { join, resolve } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { promisify } from "node:util";
 
-/** Agents serve this folder, so that a change of the pages needs no new build of the program. */
+/** Agents serve the UI from this directory, so that UI changes do not require rebuilding the binary. */
 const DIST = join(import.meta.dirname, "../../dist");
-/** Other tests use other addresses. */
+/** Address prefix reserved for the browser tests, to avoid conflicts with other test suites. */
 const NETWORK = "127.0.53.";
 
-/** Waits until `holds` returns something, and returns that. An error counts as nothing, and is reported if time runs out. */
+/**
+ * Polls `holds` until it returns a truthy value, and returns that value. Errors are retried. If the last attempt
+ * throws, its error becomes the cause of the timeout error.
+ */
 export async function until(what, holds, seconds = 60) {
   for (const end = Date.now() + seconds * 1_000; ; await sleep(100)) {
     let cause;
@@ -26,7 +29,7 @@ export async function until(what, holds, seconds = 60) {
   }
 }
 
-/** The HTTP API of an agent. */
+/** Client for the HTTP API of an agent. */
 export class AgentApi {
   token = "";
 
@@ -36,7 +39,7 @@ export class AgentApi {
     this.ui = `${this.origin}/ui/${datacenter}/`;
   }
 
-  /** Sends text and bytes as they are, and other bodies as JSON. */
+  /** Sends a request. Strings and buffers are sent unchanged, and other bodies are encoded as JSON. */
   send(method, path, body) {
     const isRaw = body === undefined || typeof body === "string" || Buffer.isBuffer(body);
     return fetch(this.origin + path, {
@@ -46,7 +49,7 @@ export class AgentApi {
     });
   }
 
-  /** The JSON of a response. Fails unless it has status 200. */
+  /** Sends a request and returns the parsed JSON response. Throws unless the status is 2xx. */
   async json(method, path, body) {
     const response = await this.send(method, path, body);
     const text = await response.text();
@@ -61,7 +64,7 @@ export class AgentApi {
   hasLeader = () => until(`${this.address} has a leader`, () => this.get("/v1/status/leader"));
 }
 
-/** Clusters that have not been stopped. Their processes end with this one, also after an error or Ctrl-C. */
+/** Clusters that are still running. They are killed when this process exits, even after an error or Ctrl-C. */
 const running = new Set();
 process.once("exit", () => running.forEach((machines) => machines.abandon()));
 for (const signal of ["SIGINT", "SIGTERM", "SIGHUP"]) process.once(signal, () => process.exit(1));
@@ -73,7 +76,7 @@ export class Machines {
   #applications = [];
   #isStopped = false;
 
-  /** The address with this last number. */
+  /** Returns the loopback address whose last octet is `host`. */
   static address = (host) => NETWORK + host;
 
   static get program() {
@@ -81,18 +84,21 @@ export class Machines {
     return resolve(process.env.WEFT);
   }
 
-  /** Runs a command of weft in the cluster's folder, and returns its output. */
+  /** Runs a weft command in the cluster's directory and returns its output. */
   async weft(...args) {
     return (await promisify(execFile)(Machines.program, args, { cwd: this.folder })).stdout.trim();
   }
 
-  /** Writes a key, and returns the flag with which agents encrypt their secrets. Without it, they have a finding. */
+  /**
+   * Writes a sealing key and returns the flag that makes an agent encrypt its secrets with that key. Agents without
+   * a sealing key report a diagnostic finding.
+   */
   async sealingFlag() {
     writeFileSync(join(this.folder, "sealing.key"), await this.weft("keygen"), { mode: 0o600 });
     return '-hcl=sealing_key_file = "sealing.key"';
   }
 
-  /** Starts an agent. `crash` of the result ends it as a power cut does. */
+  /** Starts an agent. The returned object has a `crash` method that kills the agent and its proxies with SIGKILL. */
   agent(name, host, args, datacenter = "dc1") {
     const address = Machines.address(host);
     const logFile = join(this.folder, `${name}.log`);
@@ -105,7 +111,8 @@ export class Machines {
       "-ui",
       `-ui-dir=${DIST}`,
     ];
-    // Detached: an agent that got Ctrl-C itself would end before its proxies can be found.
+    // Detach the agent from the terminal. Otherwise Ctrl-C would stop it before its proxy process can be looked
+    // up.
     const child = spawn(Machines.program, ["agent", ...args, ...own], {
       cwd: this.folder,
       detached: true,
@@ -113,7 +120,7 @@ export class Machines {
     });
     const ended = new Promise((resolve) => child.once("close", resolve));
     const crash = () => {
-      // The process of the proxies would outlive its agent.
+      // Kill the proxy process too, because it would outlive the agent.
       const proxies = child.exitCode === null && child.signalCode === null ? childrenOf(child.pid) : [];
       child.kill("SIGKILL");
       for (const pid of proxies) process.kill(pid, "SIGKILL");
@@ -140,7 +147,7 @@ export class Machines {
     this.#applications.push(server.listen(port, address));
   }
 
-  /** Runs `step` again and again, with a pause, until the cluster is stopped. */
+  /** Runs `step` repeatedly, at most once per `pauseMillis`, until the cluster is stopped. */
   async repeat(pauseMillis, step) {
     for (let round = 0; !this.#isStopped; round++) await Promise.all([step(round), sleep(pauseMillis)]);
   }
@@ -152,7 +159,7 @@ export class Machines {
     this.abandon();
   }
 
-  /** Ends the agents without waiting for them, and removes their files. */
+  /** Kills the agents without waiting for them to exit, and removes their files. */
   abandon() {
     running.delete(this);
     for (const crash of this.#crashes) crash();
@@ -165,14 +172,14 @@ function childrenOf(pid) {
     try {
       return readFileSync(`/proc/${pid}/task/${thread}/children`, "utf8").split(" ").filter(Boolean).map(Number);
     } catch {
-      // The thread has ended meanwhile.
+      // The thread has already exited.
       return [];
     }
   };
   return readdirSync(`/proc/${pid}/task`).flatMap(ofThread);
 }
 
-/** A request as an application makes it. Returns the status; 0: there is no response. */
+/** Sends an HTTP request and returns the response status, or 0 if there is no response. */
 export async function call(address, port, path = "/", method = "GET") {
   try {
     const response = await fetch(`http://${address}:${port}${path}`, { method, signal: AbortSignal.timeout(5_000) });
@@ -183,7 +190,10 @@ export async function call(address, port, path = "/", method = "GET") {
   }
 }
 
-/** Registers a service with a sidecar proxy. `upstreams`: local ports by service, or whole definitions. */
+/**
+ * Registers a service with a sidecar proxy. `upstreams` maps each service name to a local port or to an upstream
+ * definition.
+ */
 export function registerInMesh(agent, { name, id = name, port, upstreams = {}, proxyPort, ...more }) {
   const upstream = ([DestinationName, at]) => ({
     DestinationName,

@@ -1,17 +1,17 @@
-// Clusters without access control, for stories that the shop cannot show, or would not survive.
+// Clusters without ACLs, for tests that need a different setup than the shop cluster or would break it.
 import { call, Machines, registerInMesh, until } from "./machines.mjs";
 
 const ALL_HTTP = { Kind: "proxy-defaults", Name: "global", Config: { protocol: "http" } };
 const server = (...more) => ["-server", "-bootstrap-expect=1", ...more];
 
-/** One server with nothing in it. */
+/** Starts a single server with no services. */
 export async function startEmpty(machines) {
   const api = machines.agent("server-1", 11, ["-dev", await machines.sealingFlag()]);
   await api.hasLeader();
   return { api, ui: api.ui };
 }
 
-/** A server, and a client agent on which web calls cart. */
+/** Starts a server and a client agent. On the client, web calls cart continuously. */
 export async function startPair(machines) {
   const sealing = await machines.sealingFlag();
   const api = machines.agent("server-1", 11, server(sealing));
@@ -26,7 +26,7 @@ export async function startPair(machines) {
   return { api, client, ui: api.ui };
 }
 
-/** Two servers, which need each other. */
+/** Starts two servers, both of which are required for quorum. */
 export async function startTwoServers(machines) {
   const [api, other] = [11, 12].map((host, index) =>
     machines.agent(`server-${index + 1}`, host, [
@@ -40,7 +40,7 @@ export async function startTwoServers(machines) {
   return { api, other, ui: api.ui };
 }
 
-/** The datacenters dc1 and dc2. */
+/** Starts the federated datacenters dc1 and dc2. */
 export async function startDatacenters(machines) {
   const api = machines.agent("server-1", 11, server());
   await api.hasLeader();
@@ -49,10 +49,10 @@ export async function startDatacenters(machines) {
   return { api, ui: api.ui };
 }
 
-/** Operations in one transaction. */
+/** Maximum number of operations per transaction. */
 const BATCH = 64;
 
-/** Writes many records. */
+/** Applies the operations in transactions of at most `BATCH` operations. */
 export async function transact(api, operations) {
   for (let first = 0; first < operations.length; first += BATCH)
     await api.put("/v1/txn", operations.slice(first, first + BATCH));
@@ -60,10 +60,10 @@ export async function transact(api, operations) {
 
 const TEAMS = ["shop", "pay", "user", "mail", "risk"];
 export const serviceName = (index) => `${TEAMS[index % TEAMS.length]}-${index}`;
-/** Services that answer with status 500. They get few requests, and are far from the busy ones. */
+/** Indexes of the services that respond with status 500. They are leaves of the call tree and receive few requests. */
 export const BROKEN_SERVICES = [140, 222, 299];
 
-/** 300 services, each called by another one. All of them are one application. */
+/** Starts 300 services whose calls form a tree. Two HTTP servers, one healthy and one failing, back all of them. */
 export async function startLarge(machines) {
   const { api, ui } = await startEmpty(machines);
   const services = Array.from({ length: 300 }, (_, index) => index);
@@ -81,7 +81,7 @@ export async function startLarge(machines) {
       upstreams,
     });
   }
-  // A call before that would fail, and count as trouble.
+  // Wait for the proxies first, because an earlier call would fail and appear as an error in the UI.
   await until(
     "all proxies know their upstreams",
     async () => {

@@ -1,10 +1,11 @@
-// A shop in a cluster from `weft init`: three servers, two client agents with join tokens, access control that denies, and a
-// peered cluster. Its applications call each other all the time:
+// An example shop in a cluster created by `weft init`. The cluster has three servers, two client agents with join
+// tokens, default-deny ACLs, and a peered cluster. The applications call each other continuously:
 //
 //   edge (gateway) → web → api → currency, stock, payments v1 and v2      report, of the peer west → api
 //                    web → search v1 and v2 (a canary)
 //
-// Two things are wrong: payments v2 answers every third request with status 500, and no intention allows web to call stock.
+// There are two deliberate faults: payments v2 responds to every third request with status 500, and no intention
+// allows web to call stock.
 import { X509Certificate } from "node:crypto";
 import { existsSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
@@ -12,10 +13,10 @@ import { setTimeout as sleep } from "node:timers/promises";
 
 import { call, Machines, registerInMesh, until } from "./machines.mjs";
 
-/** A name for the first server: browsers trust pages of other machines less than those of a loopback address. */
+/** Host name of the first server. Tests use it because browsers restrict pages that are not on a loopback address. */
 export const SHOP_HOST = "weft.example.com";
 const SERVERS = ["server-1", "server-2", "server-3"];
-/** Local ports of the called services. */
+/** Local port of each upstream service. */
 const UPSTREAMS = { api: 7_101, stock: 7_102, search: 7_103, payments: 7_104, currency: 7_105 };
 const GATEWAY_PORT = 8_080;
 const upstreams = (...services) => Object.fromEntries(services.map((service) => [service, UPSTREAMS[service]]));
@@ -50,9 +51,9 @@ const gatewayEntry = (certificate) => ({
   ],
 });
 
-/** The entries that stories change. */
+/** Config entries that tests modify. `reset` restores them. */
 const CHANGED_ENTRIES = [paymentShares(80, 20), allow("stock", "api"), gatewayEntry("shop")];
-/** Those that they add. */
+/** Config entries that tests add. `reset` deletes them. */
 const ADDED_ENTRIES = ["mesh/mesh", "service-defaults/stock", "service-defaults/web", "http-route/lost"];
 
 const ENTRIES = [
@@ -66,7 +67,10 @@ const ENTRIES = [
   ...CHANGED_ENTRIES,
 ];
 
-/** Starts the shop, and returns when its calls have reached the servers. `api` has a token that may do everything. */
+/**
+ * Starts the shop and waits until the servers have metrics for its traffic. The returned `api` uses a management
+ * token.
+ */
 export async function startShop(machines) {
   const sealing = await machines.sealingFlag();
   const servers = await startServers(machines, sealing);
@@ -115,12 +119,12 @@ export async function startShop(machines) {
     back,
     ui: api.ui,
     token: api.token,
-    /** May read web and api. */
+    /** Token with read access to the services web and api. */
     readerToken: reader.SecretID,
     startCanary,
-    /** The status of a request of web to one of its upstreams. */
+    /** Sends a request from web to the given upstream and returns the response status. */
     callFromWeb: (service) => call(front.address, UPSTREAMS[service], "/items/1"),
-    /** Gives the gateway a new certificate that expires after so many seconds. */
+    /** Configures the gateway with a new certificate that expires after `seconds`. */
     async serveCertificate(name, seconds) {
       const entry = await certificateEntry(machines, name, 1);
       await api.put("/v1/config", {
@@ -129,7 +133,7 @@ export async function startShop(machines) {
       });
       await api.put("/v1/config", gatewayEntry(name));
     },
-    /** Undoes what a story has changed in the config entries. */
+    /** Reverts the changes that a test made to the config entries. */
     async reset() {
       for (const entry of CHANGED_ENTRIES) await api.put("/v1/config", entry);
       for (const entry of ADDED_ENTRIES) await api.delete(`/v1/config/${entry}`);
@@ -149,7 +153,7 @@ async function startServers(machines, sealing) {
   );
   const token = readFileSync(join(machines.folder, "first.token"), "utf8").trim();
   const servers = SERVERS.map((name, index) => {
-    // The files stay where they were written, since all servers share one disk.
+    // Use the generated files in place instead of installing them, because all servers share one disk.
     const folder = [join(machines.folder, "weft.d", name), join(machines.folder, "weft.d")].find((place) =>
       existsSync(place),
     );
@@ -218,7 +222,7 @@ async function startServices(machines, front, back) {
   }
 }
 
-/** An `inline-certificate` entry with a new certificate that is valid for so many days. */
+/** Returns an `inline-certificate` entry with a new certificate that is valid for `days` days. */
 async function certificateEntry(machines, Name, days) {
   if (!existsSync(join(machines.folder, "shop-agent-ca.pem")))
     await machines.weft("tls", "ca", "create", "-domain=shop");
@@ -236,7 +240,10 @@ async function certificateEntry(machines, Name, days) {
   return { Kind: "inline-certificate", Name, Certificate: read(""), PrivateKey: read("-key") };
 }
 
-/** The certificate with another end: `weft tls` counts in days. Its signature is void then, which a gateway does not check. */
+/**
+ * Returns the certificate with its expiry time set to `millis`, because `weft tls` only accepts whole days. This
+ * invalidates the signature, which the gateway does not verify.
+ */
 function expiringAt(pem, millis) {
   const { raw, validTo } = new X509Certificate(pem);
   const utcTime = (time) => `${new Date(time).toISOString().replace(/\D/g, "").slice(2, 14)}Z`;

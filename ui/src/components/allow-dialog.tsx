@@ -20,15 +20,15 @@ interface RefusedPair {
 
 const shownPair = signal<RefusedPair | undefined>(undefined);
 
-/** Opens a dialog that allows one service to call another: it shows the intention before it is written. */
+/** Opens a dialog that previews and creates an intention allowing one service to call another. */
 export function allowCall(pair: RefusedPair): void {
-  // Only the full form can name a peered cluster.
+  // Only the full intention form supports a source in a peered cluster.
   if (splitPeerName(pair.source).peer)
     void navigate(link`intentions/create?source=${pair.source}&destination=${pair.destination}`);
   else shownPair.value = pair;
 }
 
-/** The dialog of `allowCall`; the shell has one. */
+/** The dialog that `allowCall` opens. The shell renders a single instance. */
 export function AllowDialog() {
   const pair = shownPair.value;
   return pair && <OpenAllowDialog key={`${pair.source} ${pair.destination}`} pair={pair} />;
@@ -47,7 +47,7 @@ function OpenAllowDialog({ pair: { source, destination } }: { pair: RefusedPair 
   const close = () => void (shownPair.value = undefined);
   const allow = async () => {
     const path = url`/v1/connect/intentions/exact?source=${source}&destination=${destination}`;
-    // An existing intention may have more than this dialog shows.
+    // Do not overwrite an existing intention that has HTTP permissions, which this dialog does not show.
     const existing = await read<ExactIntention>(path);
     if (existing.ok && (existing.data.Permissions?.length ?? 0) > 0) {
       setConflict({

@@ -2,7 +2,7 @@ import { openSignIn } from "../core/sign-in";
 import { blindSpots, type ReportState } from "../data/findings";
 import { Icon } from "./icon";
 
-/** Says what the findings do not cover, if anything. */
+/** Shows a banner that explains why the findings may be incomplete. Renders nothing if they are complete. */
 export function BlindSpots({ of: report }: { of: ReportState }) {
   const spots = blindSpots(report);
   if (spots.length === 0) return null;

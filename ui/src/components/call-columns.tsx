@@ -5,7 +5,7 @@ import type { TableColumn } from "./data-table";
 
 const errorShare = (row: CallRow) => row.failed + row.refused + row.clientErrors;
 
-/** Columns with the figures of calls. */
+/** Table columns for the metrics of a call. */
 export const callColumns = {
   rate: {
     id: "rate",
@@ -24,7 +24,7 @@ export const callColumns = {
     compare: (a, b) => errorShare(a) - errorShare(b),
   },
   statuses: { id: "statuses", title: "Status codes", width: "172px", cell: (row) => <StatusCodes row={row} max={2} /> },
-  // Refused requests have no latency worth a number.
+  // The p95 latency. It is omitted if nearly all requests were refused, because it would be meaningless.
   p95: {
     id: "p95",
     title: "p95",
@@ -36,7 +36,7 @@ export const callColumns = {
   },
 } satisfies Record<string, TableColumn<CallRow>>;
 
-/** The most important of: stopped, refused, failed, denied and 4xx. */
+/** Shows the most important error state of a call. The order is: stopped, refused, failing, mostly 4xx, denied. */
 export function CallErrors({ row }: { row: CallRow }) {
   const refused = row.refused > 0.995 ? "all" : percent(row.refused);
   if (row.stopped)
@@ -62,7 +62,7 @@ export function CallErrors({ row }: { row: CallRow }) {
   return <span class="failed-share">{row.failed > 0 ? percent(row.failed) : "0"}</span>;
 }
 
-/** The most frequent status codes of a call, with their shares. */
+/** Shows the most frequent status codes of a call with their percentages. */
 export function StatusCodes({ row, max = Infinity }: { row: CallRow; max?: number }) {
   const counts = Object.entries(row.statuses).sort(([, a], [, b]) => b - a);
   if (counts.length === 0)
@@ -70,7 +70,7 @@ export function StatusCodes({ row, max = Infinity }: { row: CallRow; max?: numbe
       <span class="soft">{row.isTcp ? `TCP${row.bytesPerSecond ? `, ${bytes(row.bytesPerSecond)}/s` : ""}` : "–"}</span>
     );
   const total = counts.reduce((sum, [, count]) => sum + count, 0);
-  // A table's cell has no space for all shares, and that of the first code follows from the others.
+  // To save space in a table cell, omit the percentage of the first code, which the other percentages imply.
   const hasShare = (index: number) => counts.length > 1 && (index > 0 || max === Infinity);
   return (
     <span class="status-codes" title={counts.map(([code, count]) => `${code}: ${percent(count / total)}`).join(", ")}>
@@ -85,7 +85,7 @@ export function StatusCodes({ row, max = Infinity }: { row: CallRow; max?: numbe
   );
 }
 
-/** A link with both ends of a call. `stays`: it opens a panel on the same page. */
+/** A link that shows the source and destination of a call. Set `stays` if the link opens a panel on the same page. */
 export function CallName({ row, href, stays }: { row: CallRow; href: string; stays?: true }) {
   if (row.source === "" && row.destination === "") return <span class="soft">all other calls</span>;
   return (

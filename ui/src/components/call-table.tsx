@@ -8,14 +8,17 @@ import { MomentSlider, Threads, TimeMarks, type TimeWindow } from "./threads";
 
 interface CallTableProps {
   rows: readonly CallRow[];
-  /** By the key of the row. */
+  /** Time series of each call, indexed by row key. */
   series: ReadonlyMap<string, readonly StepCounts[]>;
   window: TimeWindow;
-  /** Shows the data of another moment; `undefined`: of now. */
+  /** Called when the user selects a time, or with `undefined` to return to the current time. */
   onChoose: (millis: number | undefined) => void;
 }
 
-/** Calls between services: the last minute in figures, 15 minutes as threads. It has the same content as the traffic graph. */
+/**
+ * Table of the calls between services, with metrics for the last minute and a 15-minute timeline. It presents the
+ * same data as the traffic graph.
+ */
 export function CallTable({ rows, series, window, onChoose }: CallTableProps) {
   const busiest = Math.max(1, ...[...series.values()].map(meanOfBusySteps));
   const columns: TableColumn<CallRow>[] = [

@@ -3,7 +3,7 @@ import test from "node:test";
 
 import { axisTicks, linePath, timeTicks } from "./chart-scale";
 
-test("axes have round values that cover the data", () => {
+test("axis ticks are round values that cover the data", () => {
   assert.deepEqual([0, 0.27, 5.2, 100, 1_300].map(axisTicks), [
     [0, 1],
     [0, 0.1, 0.2, 0.3],
@@ -14,6 +14,6 @@ test("axes have round values that cover the data", () => {
   assert.deepEqual(timeTicks(10_000, 910_000), [300_000, 600_000, 900_000]);
 });
 
-test("a line has gaps where there is no value", () => {
+test("line path has a gap at each null value", () => {
   assert.equal(linePath([1, 2, null, 3], Number, Number), "M0.0 1.0h0.1L1.0 2.0M3.0 3.0h0.1");
 });

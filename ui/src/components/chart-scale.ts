@@ -1,6 +1,6 @@
-/** Axes and lines of charts. */
+/** Computes the axis ticks and line paths of charts. */
 
-/** Round values from 0 up to at least `max`, at most five. */
+/** Returns up to five round tick values, from 0 to at least `max`. */
 export function axisTicks(max: number): number[] {
   if (!(max > 0)) return [0, 1];
   const magnitude = 10 ** Math.floor(Math.log10(max / 4));
@@ -12,7 +12,7 @@ export function axisTicks(max: number): number[] {
 
 const TIME_TICK_MILLIS = 300_000;
 
-/** Every fifth minute of the clock between two times. */
+/** Returns the multiples of five minutes between two times. */
 export function timeTicks(fromMillis: number, untilMillis: number): number[] {
   const first = Math.ceil(fromMillis / TIME_TICK_MILLIS);
   return Array.from(
@@ -21,7 +21,7 @@ export function timeTicks(fromMillis: number, untilMillis: number): number[] {
   );
 }
 
-/** An SVG path with a gap at each `null`. A value between two gaps is a dot. */
+/** Returns an SVG path with a gap at each `null`. A value between two gaps is drawn as a dot. */
 export function linePath(
   values: readonly (number | null)[],
   x: (step: number) => number,

@@ -5,7 +5,7 @@ import { copyText } from "../core/clipboard";
 import { hasPlaceholder } from "../core/placeholders";
 import { lineDifference, withoutDistantLines } from "./line-difference";
 
-/** Copies text, and confirms it. */
+/** A button that copies text to the clipboard and shows a confirmation. */
 export function CopyButton({ text, label = "Copy" }: { text: string; label?: string }) {
   const [state, setState] = useState("");
   const copy = async (button: HTMLElement) =>
@@ -35,12 +35,12 @@ export function CodeBlock({ text, label, canCopy = true }: { text: string; label
   );
 }
 
-/** A command. It has a button that copies it only if it can be run as it is. */
+/** Shows a shell command. The copy button is omitted if the command contains a placeholder. */
 export function CommandBlock({ text, label = "Command" }: { text: string; label?: string }) {
   return <CodeBlock text={text} label={label} canCopy={!hasPlaceholder(text)} />;
 }
 
-/** Names with values. Rows without a value are left out. */
+/** A list of names and values. Rows without a value are omitted. */
 export function ValueList({ values }: { values: Readonly<Record<string, ComponentChildren>> }) {
   const rows = Object.entries(values).filter(([, value]) => value !== undefined && value !== null && value !== "");
   return (
@@ -58,7 +58,7 @@ export function ValueList({ values }: { values: Readonly<Record<string, Componen
 const SIGNS = { same: " ", removed: "−", added: "+" };
 const WORDS = { same: "", removed: "removed: ", added: "added: " };
 
-/** Two texts as removed and added lines. */
+/** Shows a line-by-line diff of two texts. */
 export function Difference({ before, after }: { before: string; after: string }) {
   if (before === after) return <p class="soft">No difference.</p>;
   const lines = withoutDistantLines(lineDifference(before, after));
@@ -81,7 +81,7 @@ export function Difference({ before, after }: { before: string; after: string })
   );
 }
 
-/** A value as JSON that people can read. */
+/** Formats a value as indented JSON. Returns an empty string for `null` and `undefined`. */
 export function prettyJson(value: unknown): string {
   return value === undefined || value === null ? "" : JSON.stringify(value, null, 2);
 }

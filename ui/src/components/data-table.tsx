@@ -5,39 +5,45 @@ import { useParameter } from "../core/router";
 import { useVisibleRows } from "./visible-rows";
 
 export interface TableColumn<Row> {
-  /** Name in the address: `?sort=rate:desc`. */
+  /** Identifies the column in the URL, as in `?sort=rate:desc`. */
   id: string;
   title: ComponentChildren;
   cell: (row: Row) => ComponentChildren;
-  /** Makes the column sortable: ascending order. */
+  /** Comparator for ascending order. The column is sortable only if this is set. */
   compare?: (a: Row, b: Row) => number;
-  /** Aligned to the right. */
+  /** Whether the column is numeric, and therefore right-aligned. */
   isNumber?: boolean;
-  /** Shown only from this width of the window: 720 or 1080 pixels. */
+  /** Minimum window width at which the column is shown: `medium` is 720 pixels and `wide` is 1080. */
   from?: "medium" | "wide";
-  /** Such as `40%`. The others share the rest; figures have 96 pixels. */
+  /**
+   * CSS width, such as `40%`. By default, numeric columns are 96 pixels wide and other columns share the remaining
+   * space.
+   */
   width?: string;
 }
 
 interface DataTableProps<Row> {
-  /** Names the rows, for screen readers. */
+  /** Describes the table for screen readers. */
   caption: string;
   columns: readonly TableColumn<Row>[];
   rows: readonly Row[];
   rowKey: (row: Row) => string;
-  /** Order without the parameter, such as `name` or `rate:desc`. Without it, the rows keep their order. */
+  /**
+   * Default sort order, such as `name` or `rate:desc`. If neither this nor the URL sets an order, rows are not
+   * sorted.
+   */
   sort?: string;
-  /** Name of the parameter, if a page has several tables. */
+  /** Name of the URL parameter for the sort order. Set it if a page has several tables. */
   sortParameter?: string;
   rowClass?: (row: Row) => string;
-  /** Called with the row under the pointer or with the focus, and with nothing when it is left. */
+  /** Called with the row that is hovered or focused, and with `undefined` when the pointer leaves the table. */
   onPoint?: (row: Row | undefined) => void;
   class?: string;
 }
 
 /**
- * A table of any length. Its first column is the row's heading. Rows do not change their places while the pointer or the
- * focus is on them.
+ * A sortable table that renders only the visible rows of long lists. The first column is the row header. Rows are
+ * not reordered while the table is hovered or focused.
  */
 export function DataTable<Row>(props: DataTableProps<Row>) {
   const { columns, rowKey } = props;
@@ -112,7 +118,10 @@ export function DataTable<Row>(props: DataTableProps<Row>) {
   );
 }
 
-/** Stands for rows that are not drawn. It has one cell: more of them would make columns where some are hidden. */
+/**
+ * A spacer for rows that are not rendered. It has a single cell, because more cells would create extra columns when
+ * some columns are hidden.
+ */
 function Gap({ height }: { height: number }) {
   return height > 0 ? (
     <tr aria-hidden="true" class="gap-row">
@@ -127,7 +136,7 @@ function cellClass<Row>(column: TableColumn<Row>): string {
     .trim();
 }
 
-/** Reads `name:desc`, also in the spelling of Consul's UI: `Name:asc`. */
+/** Parses a sort order such as `name:desc`. Also accepts Consul's capitalized form, such as `Name:asc`. */
 function parseSort(sort: string): [column: string, direction: 1 | -1] {
   const [column = "", direction] = sort.split(":");
   return [column.toLowerCase(), direction === "desc" ? -1 : 1];
@@ -139,7 +148,7 @@ function sorted<Row>(rows: readonly Row[], columns: readonly TableColumn<Row>[],
   return compare ? [...rows].sort((a, b) => direction * compare(a, b)) : rows;
 }
 
-/** Keeps the order of rows while the pointer or the focus is on them; new ones come at the end. */
+/** Freezes the row order while the table is hovered or focused. New rows are appended. */
 function useStillRows<Row>(rows: readonly Row[], rowKey: (row: Row) => string) {
   const places = useRef<Map<string, number> | undefined>(undefined);
   const latest = useRef(rows);

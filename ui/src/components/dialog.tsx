@@ -3,16 +3,16 @@ import { useId, useLayoutEffect, useRef } from "preact/hooks";
 
 interface DialogProps {
   title: string;
-  /** Called by Escape, the close button and a click outside. */
+  /** Called when the user presses Escape, clicks the close button, or clicks outside the dialog. */
   onClose: () => void;
-  /** Stands at the right side, so that the page stays readable. */
+  /** Shows the dialog as a panel on the right, so that the page stays readable. */
   isPanel?: boolean;
   children?: ComponentChildren;
 }
 
 /**
- * A dialog that keeps the focus inside, and returns it when it closes. The first control gets the focus, or the one with
- * `autofocus`.
+ * A modal dialog that traps the focus and restores it on close. The control with `autofocus`, or else the first
+ * control, gets the initial focus.
  */
 export function Dialog({ title, onClose, isPanel, children }: DialogProps) {
   const dialog = useRef<HTMLDialogElement>(null);
@@ -20,7 +20,7 @@ export function Dialog({ title, onClose, isPanel, children }: DialogProps) {
   useLayoutEffect(() => {
     const element = dialog.current;
     element?.showModal();
-    // The browser returns the focus.
+    // Calling `close` makes the browser restore the previous focus.
     return () => element?.close();
   }, []);
   return (

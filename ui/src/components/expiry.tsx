@@ -2,7 +2,10 @@ import { duration } from "../core/format";
 import { link } from "../core/router";
 import { expiriesOf, type ObservedProxy } from "../data/observations";
 
-/** A fact for the head of a page if a certificate has expired. Upcoming expiries are routine, and a late renewal is a finding. */
+/**
+ * Returns a warning link for the page header if a certificate has expired. Upcoming expiries are not shown, because
+ * they are routine and overdue renewals are already reported as findings.
+ */
 export function expiredCertificate(proxies: readonly ObservedProxy[]) {
   const first = proxies.flatMap(expiriesOf).reduce((least, millis) => Math.min(least, millis), Infinity);
   if (first > Date.now()) return undefined;
@@ -13,7 +16,7 @@ export function expiredCertificate(proxies: readonly ObservedProxy[]) {
   );
 }
 
-/** The time until a certificate expires, or since it has. */
+/** Shows the time until a certificate expires, or the time since it expired. */
 export function Expiry({ at }: { at: number }) {
   const left = at - Date.now();
   const title = new Date(at).toLocaleString("en-GB");

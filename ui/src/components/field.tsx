@@ -7,16 +7,16 @@ interface TextFieldProps {
   label: string;
   value: string;
   onInput: (value: string) => void;
-  /** Below the field. */
+  /** Help text shown below the field. */
   hint?: ComponentChildren;
-  /** Replaces the hint. */
+  /** Error message shown instead of the hint. */
   error?: string;
   type?: "text" | "password";
   placeholder?: string;
   isRequired?: boolean;
-  /** Gets the focus when its dialog opens. */
+  /** Whether the field gets the focus when its dialog opens. */
   isFirst?: boolean;
-  /** Suggestions while typing. */
+  /** Autocomplete suggestions. */
   options?: readonly string[];
 }
 
@@ -39,7 +39,7 @@ export function TextField({
       <label for={id}>{label}</label>
       <input
         id={id}
-        // Suggestions exist for visible text only; the types know that.
+        // The JSX types do not allow `list` on a password field, so set it only for text fields.
         {...(type === "text" ? { type, list: options && `${id}-options` } : { type })}
         value={value}
         placeholder={placeholder}
@@ -72,7 +72,7 @@ interface ChoiceOption {
   label: string;
 }
 
-/** A choice between a few values. */
+/** A labelled drop-down list. */
 export function Choice({
   label,
   value,
@@ -100,14 +100,14 @@ export function Choice({
 }
 
 interface FilterBarProps {
-  /** Such as "Filter services". */
+  /** Label and placeholder of the search field, such as "Filter services". */
   label: string;
-  /** Values of the parameter `status`, such as critical, with their numbers. */
+  /** Number of rows for each value of the `status` URL parameter, such as `critical`. */
   statuses?: Readonly<Record<string, number>>;
   children?: ComponentChildren;
 }
 
-/** Text and status by which a list is filtered. Both are in the address: `?filter=` and `?status=`. */
+/** Controls that filter a list by text and status. The values are stored in the URL as `?filter=` and `?status=`. */
 export function FilterBar({ label, statuses = {}, children }: FilterBarProps) {
   const [filter, setFilter] = useParameter("filter");
   const [status, setStatus] = useParameter("status");
@@ -142,7 +142,10 @@ export function FilterBar({ label, statuses = {}, children }: FilterBarProps) {
   );
 }
 
-/** Rows that match the parameters `filter` (each word occurs in the text) and `status`. */
+/**
+ * Returns the rows that match the URL parameters `filter` and `status`. Every word of `filter` must occur in the
+ * row's text.
+ */
 export function useFilter<Row>(
   rows: readonly Row[],
   textOf: (row: Row) => string,

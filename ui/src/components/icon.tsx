@@ -1,4 +1,7 @@
-/** Small pictures. Each comes with words: colour and shape alone say nothing to many readers. */
+/**
+ * SVG shapes of the icons. Always show an icon together with text, because many users cannot rely on colour and
+ * shape alone.
+ */
 
 const PATHS = {
   fails: (
@@ -7,7 +10,7 @@ const PATHS = {
       <path class="inverse" d="M8.5 5.5L13.5 10.5M13.5 5.5L8.5 10.5" />
     </>
   ),
-  /** Refused: a cut thread. */
+  /** A broken line, for a refused call. */
   refused: <path d="M0 8H9M9 2V14M17 8H22" />,
   warning: <path d="M11 1.5L18.5 14.5H3.5ZM11 6V10M11 11.6V12.8" />,
   healthy: (
@@ -16,7 +19,7 @@ const PATHS = {
       <path d="M8 8.2L10.2 10.4L14 5.9" />
     </>
   ),
-  /** Refused by an explicit deny. */
+  /** A no-entry sign, for a call that an explicit deny intention refuses. */
   denied: (
     <>
       <circle cx="11" cy="8" r="6.5" />
@@ -24,7 +27,7 @@ const PATHS = {
     </>
   ),
   unknown: <path d="M0 8H3M7 8H10M14 8H17M21 8H22" />,
-  /** Nothing is known. */
+  /** A question mark, for a state that could not be determined. */
   question: <path d="M7.5 5A3.5 3.5 0 1 1 12.6 8.1C11.5 8.7 11 9.3 11 10.5M11 14V14.4" />,
 } as const;
 

@@ -6,16 +6,19 @@ interface JsonEditorProps {
   label: string;
   text: string;
   onInput: (text: string) => void;
-  /** Other text than JSON is not highlighted, and has no errors. */
+  /** Treats the content as plain text, without highlighting or JSON validation. */
   isPlain?: boolean;
   isReadOnly?: boolean;
   rows?: number;
 }
 
-/** Longer text is not highlighted, so that typing stays quick. */
+/** Maximum length of text that is highlighted, which keeps typing responsive. */
 const HIGHLIGHTED_CHARS_MAX = 50_000;
 
-/** A text field with highlighted JSON and the position of its first error. Tab leaves it, as every field. */
+/**
+ * A text area that highlights JSON and shows the position of the first syntax error. Tab moves the focus instead of
+ * indenting.
+ */
 export function JsonEditor({ label, text, onInput, isPlain, isReadOnly, rows = 16 }: JsonEditorProps) {
   const id = useId();
   const field = useRef<HTMLTextAreaElement>(null);

@@ -3,7 +3,7 @@ import test from "node:test";
 
 import { jsonParts, jsonProblem } from "./json-text";
 
-test("parts are the text again, and keys differ from values", () => {
+test("tokens concatenate to the input, and keys are distinguished from strings", () => {
   const text = '{ "a": [1, -2.5e3, "b\\"", true], "c" : null }';
   const parts = jsonParts(text);
   assert.equal(parts.map((part) => part.text).join(""), text);
@@ -14,7 +14,7 @@ test("parts are the text again, and keys differ from values", () => {
   assert.equal(parts.find((part) => part.text === '"b\\""')?.kind, "text");
 });
 
-test("the first error has its position", () => {
+test("first syntax error is reported with its line and column", () => {
   const cases: [string, number, number, RegExp][] = [
     ["", 1, 1, /nothing yet/],
     ['{\n  "a": 1,\n}', 3, 1, /extra comma/],

@@ -1,7 +1,8 @@
 /**
- * JSON as text: its parts for highlighting, and where its first error is.
+ * Tokenizes JSON for highlighting and locates the first syntax error.
  *
- * Browsers describe errors of `JSON.parse` in different ways, most of them without a position.
+ * The errors of `JSON.parse` are not usable for this, because they differ between browsers and usually lack a
+ * position.
  */
 
 export type JsonPartKind = "key" | "text" | "number" | "word" | "mark" | "space" | "error";
@@ -12,7 +13,7 @@ export interface JsonPart {
 }
 
 export interface JsonProblem {
-  /** Line and column of the first error, from 1. */
+  /** One-based line and column of the error. */
   line: number;
   column: number;
   text: string;
@@ -21,7 +22,7 @@ export interface JsonProblem {
 const TOKEN =
   /(\s+)|("(?:[^"\\\u0000-\u001f]|\\(?:["\\/bfnrt]|u[\da-fA-F]{4}))*")|(-?(?:0|[1-9]\d*)(?:\.\d+)?(?:[eE][+-]?\d+)?)(?![\w.])|(true|false|null)(?!\w)|([{}[\],:])|([^\s"{}[\],:]+|")/gy;
 
-/** Splits text into parts; together they are the text again. */
+/** Splits JSON text into tokens. Concatenating the tokens yields the original text. */
 export function jsonParts(text: string): JsonPart[] {
   const parts: JsonPart[] = [];
   TOKEN.lastIndex = 0;
@@ -36,7 +37,7 @@ export function jsonParts(text: string): JsonPart[] {
   return parts;
 }
 
-/** The first error; `undefined`: it is valid JSON. */
+/** Returns the first syntax error, or `undefined` if the text is valid JSON. */
 export function jsonProblem(text: string): JsonProblem | undefined {
   try {
     JSON.parse(text);
@@ -46,7 +47,7 @@ export function jsonProblem(text: string): JsonProblem | undefined {
   }
 }
 
-/** Follows the grammar part by part (RFC 8259). */
+/** Finds the first error by checking each token against the JSON grammar (RFC 8259). */
 function firstProblem(text: string): JsonProblem | undefined {
   const open: string[] = [];
   let state = "value" as "value" | "first" | "key" | "colon" | "after";

@@ -1,14 +1,14 @@
-/** The difference between two texts, line by line. */
+/** One line of a diff between two texts. */
 
 export interface DifferenceLine {
   kind: "same" | "removed" | "added";
   text: string;
 }
 
-/** Longer texts are shown as removed and added as a whole. */
+/** Maximum number of lines to compare. A longer changed region is shown as entirely removed and added. */
 const LINES_MAX = 2_000;
 
-/** The shortest way from one text to the other: lines that are removed, added and kept. */
+/** Computes a line-by-line diff of two texts. */
 export function lineDifference(before: string, after: string): DifferenceLine[] {
   const [old, next] = [splitLines(before), splitLines(after)];
   let start = 0;
@@ -24,13 +24,14 @@ function splitLines(text: string): string[] {
   return text === "" ? [] : text.replace(/\n$/, "").split("\n");
 }
 
-/** By the longest common subsequence. */
+/** Diffs two lists of lines using their longest common subsequence. */
 function changedLines(old: string[], next: string[]): DifferenceLine[] {
   const removed = (text: string): DifferenceLine => ({ kind: "removed", text });
   const added = (text: string): DifferenceLine => ({ kind: "added", text });
   if (old.length > LINES_MAX || next.length > LINES_MAX) return [...old.map(removed), ...next.map(added)];
   const width = next.length + 1;
-  // Number of common lines in what follows old[i] and next[j], at i * width + j.
+  // `common[i * width + j]` is the length of the longest common subsequence of `old.slice(i)` and
+  // `next.slice(j)`.
   const common = new Uint16Array((old.length + 1) * width);
   const at = (i: number, j: number) => common[i * width + j] ?? 0;
   for (let i = old.length - 1; i >= 0; i--) {
@@ -52,12 +53,15 @@ function changedLines(old: string[], next: string[]): DifferenceLine[] {
   return lines;
 }
 
-/** Leaves out long runs of equal lines; `undefined` stands for each of them. */
+/**
+ * Replaces each run of unchanged lines that are more than `context` lines from a change with one `undefined`
+ * marker.
+ */
 export function withoutDistantLines(lines: readonly DifferenceLine[], context = 3): (DifferenceLine | undefined)[] {
   const isNear = lines.map((_, index) =>
     lines.slice(Math.max(0, index - context), index + context + 1).some((line) => line.kind !== "same"),
   );
-  // A mark for a single line would need as much space as the line.
+  // Do not collapse a single line, because the marker would take the same space.
   const isShown = isNear.map((near, index) => near || ((isNear[index - 1] ?? true) && (isNear[index + 1] ?? true)));
   return lines.flatMap((line, index) => (isShown[index] ? [line] : (isShown[index - 1] ?? true) ? [undefined] : []));
 }

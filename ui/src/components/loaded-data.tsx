@@ -9,30 +9,31 @@ import { openSignIn } from "../core/sign-in";
 import { CommandBlock } from "./code";
 import { Icon } from "./icon";
 
-/** What stands where nothing is yet. */
+/** The message to show when a list is empty. */
 export interface EmptyState {
-  /** Such as "No services yet". */
+  /** Heading of the message, such as "No services yet". */
   title: string;
   text?: string;
-  /** A command that makes the first one. */
+  /** A command that creates the first item. */
   command?: string;
 }
 
 interface LoadedDataProps<T> {
   of: Resource<T>;
-  /** Shown instead of an empty list, or if there is nothing at this path. */
+  /** Message to show if the list is empty or the resource is not found. */
   empty?: EmptyState;
   children: (data: T) => ComponentChildren;
 }
 
 /**
- * Shows data in every state that it can have: loading, denied, failed, empty, with hidden rows, incomplete, and out of date.
+ * Renders a resource in each of its states: loading, denied, failed, empty, filtered by ACLs, incomplete, and
+ * stale.
  *
  * `<LoadedData of={nodes} empty={{ title: "No nodes yet" }}>{(rows) => <DataTable … />}</LoadedData>`
  */
 export function LoadedData<T>({ of: resource, empty, children }: LoadedDataProps<T>) {
   const { data, error, info, staleSince, at } = resource;
-  // Some lists, such as that of keys, are not found when they are empty.
+  // Some endpoints, such as the key list, respond with 404 instead of an empty list.
   if (data === undefined && error?.kind === "not-found" && empty) return <EmptyList {...empty} />;
   if (data === undefined) return error ? <ErrorMessage error={error} onRetry={resource.reload} /> : <Loading />;
   const isEmpty = Array.isArray(data) && data.length === 0;
@@ -64,7 +65,10 @@ export function EmptyMessage({ title, text, command }: EmptyState) {
   );
 }
 
-/** Stands for a list without rows. It says that there are none only if none can be hidden. `info`: of the answer. */
+/**
+ * Shows the message for an empty list, or a different message if ACLs may be hiding rows. `info` is the metadata of
+ * the response.
+ */
 export function EmptyList({ info, ...empty }: EmptyState & { info?: ReplyInfo | undefined }) {
   if (isSignedOut()) {
     return (
@@ -85,13 +89,13 @@ export function EmptyList({ info, ...empty }: EmptyState & { info?: ReplyInfo | 
 
 interface ErrorMessageProps {
   error: ApiError;
-  /** Repeats the request. Not offered if it was perhaps executed. */
+  /** Retries the request. The retry button is hidden if the request may already have been applied. */
   onRetry?: () => void;
-  /** Reads the data again, after a write that was perhaps executed, or that came too late. */
+  /** Reloads the data after a write that conflicted or has an unknown outcome. */
   onLook?: () => void;
 }
 
-/** A request that failed, with its cause and what can be done. */
+/** Shows the cause of a failed request and the available recovery actions. */
 export function ErrorMessage({ error, onRetry, onLook }: ErrorMessageProps) {
   if (error.kind === "denied") return <DeniedMessage error={error} />;
   const title = {
@@ -145,7 +149,7 @@ function DeniedMessage({ error }: { error: ApiError }) {
   );
 }
 
-/** A right in a sentence: `key:read` on `app/`. */
+/** Formats a permission for use in a sentence, such as "`key:read` on `app/`". */
 function rightText({ right, name }: MissingRight) {
   return (
     <>
@@ -160,7 +164,7 @@ function rightText({ right, name }: MissingRight) {
   );
 }
 
-/** Stands for a button that the token cannot use. */
+/** Shows the missing permission in place of a button that the token cannot use. */
 export function MissingRightNote({ missing }: { missing: MissingRight }) {
   return <span class="soft">Needs {rightText(missing)}</span>;
 }
@@ -189,9 +193,9 @@ function HiddenNotice({ rows }: { rows: number }) {
   );
 }
 
-/** Which agents have reported; part of each answer with observations. */
+/** Describes which agents have reported. Every response with data collected from agents includes these fields. */
 export interface ReportCoverage {
-  /** `Pending`: their first checks have not finished. */
+  /** Node counts and names. `Pending` lists the nodes whose first checks have not finished. */
   Nodes?: {
     Expected: number;
     Reported: number;

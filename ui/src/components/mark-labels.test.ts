@@ -3,7 +3,7 @@ import test from "node:test";
 
 import { labelSides } from "./mark-labels";
 
-test("labels stand beside their marks, the last one first, and none covers another", () => {
+test("labels do not overlap, and later marks take priority", () => {
   const marks = [
     { x: 100, width: 150 },
     { x: 300, width: 100 },

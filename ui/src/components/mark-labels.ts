@@ -1,18 +1,19 @@
-/** Space between two labels, in pixels. */
+/** Minimum space between two labels, in pixels. */
 const GAP = 10;
 
-/** A mark on an axis, with the width of its text. All in pixels. */
+/** The position of a mark on an axis and the width of its label, in pixels. */
 export interface LabelledMark {
   x: number;
   width: number;
 }
 
-/** Where a label stands: it begins or ends at its mark. `undefined`: there is no space for it. */
+/** The side of its mark on which a label is drawn, or `undefined` if the label does not fit. */
 export type LabelSide = "after" | "before" | undefined;
 
 /**
- * Places labels so that none covers another or leaves the axis. The last mark has the first choice. A label that ends at its
- * mark has no other mark below it, to which it would seem to belong. `marks`: sorted by `x`.
+ * Places labels so that they do not overlap or extend beyond the axis. Later marks take priority. A label placed
+ * before its mark never spans the previous mark, because it would appear to belong to that mark. `marks` must be
+ * sorted by `x`.
  */
 export function labelSides(marks: readonly LabelledMark[], axisWidth: number): LabelSide[] {
   let free = axisWidth;

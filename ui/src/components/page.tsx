@@ -5,20 +5,20 @@ import { datacenter } from "../core/datacenter";
 import { focusHeading } from "../core/router";
 
 interface PageProps {
-  /** The heading, and the title of the window. */
+  /** Text of the page heading and the window title. */
   title: string;
-  /** Stands before the heading. */
+  /** Icon shown before the heading. */
   icon?: ComponentChildren;
-  /** A link to the list that this belongs to. */
+  /** Link to the parent list page. */
   parent?: { title: string; href: string };
-  /** Short facts below the heading. */
+  /** Short details shown below the heading. */
   facts?: ComponentChildren[];
-  /** Buttons beside the heading. */
+  /** Buttons shown beside the heading. */
   actions?: ComponentChildren;
   children?: ComponentChildren;
 }
 
-/** The frame of each screen, with its only `h1`. */
+/** The common layout of all screens. It renders the page's only `h1`. */
 export function Page({ title, icon, parent, facts, actions, children }: PageProps) {
   useEffect(() => {
     document.title = `${title} – ${datacenter} – weft`;
@@ -52,7 +52,7 @@ export function Page({ title, icon, parent, facts, actions, children }: PageProp
   );
 }
 
-/** A part of a page with a heading and a rule above it. */
+/** A page section with a heading and a horizontal rule above it. */
 export function Section({
   title,
   aside,

@@ -4,7 +4,7 @@ import { announcement, dismiss, notices, openQuestion } from "../core/questions"
 import { Dialog } from "./dialog";
 import { TextField } from "./field";
 
-/** Shows the question of `ask`. */
+/** Renders the confirmation dialog that `ask` opens. */
 export function QuestionDialog() {
   const question = openQuestion.value;
   return question && <OpenQuestionDialog key={question.title} />;
@@ -45,7 +45,7 @@ function OpenQuestionDialog() {
   );
 }
 
-/** Shows the notices of `notify`, and reads out announcements. */
+/** Renders the notices created by `notify`, and the live region for screen reader announcements. */
 export function NoticeRegion() {
   return (
     <>

@@ -2,7 +2,7 @@ import type { ComponentChildren } from "preact";
 
 import { Icon, type IconKind } from "./icon";
 
-/** Statuses of checks, and verdicts of explanations. */
+/** Icon for each status and explanation verdict. */
 const ICONS: Record<string, IconKind> = {
   passing: "healthy",
   alive: "healthy",
@@ -17,7 +17,7 @@ const ICONS: Record<string, IconKind> = {
   fails: "fails",
 };
 
-/** A status with its picture: `<StatusMark status="critical" />`. Children replace the word. */
+/** Shows a status with its icon, as in `<StatusMark status="critical" />`. Children replace the status text. */
 export function StatusMark({ status, children }: { status: string; children?: ComponentChildren }) {
   const icon = ICONS[status] ?? "unknown";
   return (
@@ -28,7 +28,7 @@ export function StatusMark({ status, children }: { status: string; children?: Co
   );
 }
 
-/** Order of statuses, worst first. */
+/** Returns the sort rank of a status. The worst status has the lowest rank. */
 export function severityOf(status: string): number {
   return ["critical", "warning", "passing"].indexOf(status);
 }

@@ -4,19 +4,19 @@ import { settings } from "../core/settings";
 
 interface PageTab {
   title: string;
-  /** Made with `link`. */
+  /** URL of the tab, built with `link`. */
   href: string;
-  /** Number beside the title. */
+  /** Count shown beside the title. */
   count?: number;
 }
 
-/** Parts of a screen. They are links, so that each has an address; the focus stays on them. */
+/** The tab bar of a screen. Tabs are links, so each has its own URL. Selecting a tab does not move the focus. */
 export function Tabs({ label, tabs }: { label: string; tabs: readonly PageTab[] }) {
   const isCurrent = (href: string) => {
     const { path } = parseAddress(settings.contentPath, settings.datacenter, new URL(href, "http://localhost"));
     return path === address.value.path;
   };
-  // The address of a screen without a part shows the first one.
+  // Default to the first tab if the URL does not select one.
   const current = Math.max(
     0,
     tabs.findIndex((tab) => isCurrent(tab.href)),

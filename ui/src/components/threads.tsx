@@ -7,13 +7,13 @@ import type { StepCounts } from "../data/observations";
 import { labelSides } from "./mark-labels";
 import { useWidth } from "./use-width";
 
-/** The last 15 minutes, on which everything with a time is drawn. */
+/** The time range of all timelines and charts, which covers the last 15 minutes. */
 export interface TimeWindow {
   fromMillis: number;
   untilMillis: number;
-  /** Vertical lines, such as changes of the configuration. */
+  /** Events drawn as vertical lines, such as configuration changes. */
   marks: readonly TimeMark[];
-  /** The chosen moment; `undefined`: now. */
+  /** The selected time, or `undefined` for the current time. */
   at?: number;
 }
 
@@ -30,15 +30,18 @@ const percents = (value: number) => `${Math.round(value * 100) / 100}%`;
 
 interface ThreadsProps {
   window: TimeWindow;
-  /** Empty: only the marks. */
+  /** Counts for each time step. If this is empty, only the marks are drawn. */
   series: readonly StepCounts[];
-  /** Requests per step of the busiest call. */
+  /** Requests per step of the busiest call, used as the scale. */
   busiest: number;
-  /** Called with the moment on which the user has clicked. */
+  /** Called with the time that the user clicked. */
   onChoose?: (millis: number) => void;
 }
 
-/** Traffic over time: threads run while there are requests, knots are failures, hollow marks are refusals. */
+/**
+ * Timeline of a call's traffic. The number of horizontal lines ("threads") shows the request rate. Filled marks
+ * show failures, and hollow marks show refusals.
+ */
 export function Threads({ window, series, busiest, onChoose }: ThreadsProps) {
   const width = 100 / (series.length || 1);
   const choose = (event: MouseEvent) => {
@@ -111,7 +114,7 @@ interface ThreadRun {
   threads: number;
 }
 
-/** Steps on each side over which the rate is averaged: chance must not change the number of threads. */
+/** Number of steps on each side over which the rate is averaged, so that noise does not change the number of lines. */
 const SMOOTHED_STEPS = 4;
 
 function runsOf(series: readonly StepCounts[], busiest: number): ThreadRun[] {
@@ -131,7 +134,7 @@ function runsOf(series: readonly StepCounts[], busiest: number): ThreadRun[] {
 
 const LABEL_CHARS_MAX = 30;
 
-/** The marks, above the threads. Those for whose text there is no space show it on hovering. */
+/** Renders the labelled change marks above the timelines. A label that does not fit is shown only on hover. */
 export function TimeMarks({ window }: { window: TimeWindow }) {
   const axis = useRef<SVGSVGElement>(null);
   const width = useWidth(axis);
@@ -166,7 +169,7 @@ export function TimeMarks({ window }: { window: TimeWindow }) {
 
 let measure: CanvasRenderingContext2D | null = null;
 
-/** Width of a label in pixels. */
+/** Returns the rendered width of a label in pixels. */
 function textWidth(text: string): number {
   measure ??= document.createElement("canvas").getContext("2d");
   if (!measure) return text.length * 7;
@@ -176,7 +179,7 @@ function textWidth(text: string): number {
 
 const STEP_MILLIS = 15_000;
 
-/** Chooses a moment: a slider over the whole window, with times below. */
+/** A slider that selects a time within the window, with time labels below it. */
 export function MomentSlider({
   window,
   onChoose,

@@ -8,23 +8,23 @@ import "./time-chart.css";
 
 export interface ChartLine {
   name: string;
-  /** Colour and dashes. */
+  /** Selects the colour and dash pattern of the line. */
   look: "main" | "lower" | "upper" | "failed" | "warning";
-  /** One per step, from the start of the window; `null`: there is no value. */
+  /** One value per step from the start of the window, or `null` for a step without data. */
   values: readonly (number | null)[];
 }
 
 interface TimeChartProps {
   title: string;
   lines: readonly ChartLine[];
-  /** Follows each number on the axis, such as ` ms`. */
+  /** Suffix of each axis label, such as ` ms`. */
   unit: string;
-  /** The axis reaches at least this value, so that noise does not fill the chart. */
+  /** Minimum upper bound of the y-axis, so that noise does not fill the chart. */
   axisMin?: number;
   format: (value: number) => string;
   window: TimeWindow;
   stepMillis: number;
-  /** The step whose values the legend shows; `undefined`: the latest. */
+  /** The step whose values the legend shows, or `undefined` for the latest step. */
   pointed: number | undefined;
   onPoint: (step: number | undefined) => void;
 }
@@ -32,7 +32,10 @@ interface TimeChartProps {
 const HEIGHT = 150;
 const MARGIN = { top: 12, right: 18, bottom: 22, left: 60 };
 
-/** Lines over time, with axes and with changes as vertical lines. The pointer or the arrow keys select the time whose values the legend shows. */
+/**
+ * A time series chart that marks changes with vertical lines. The pointer or the arrow keys select the time whose
+ * values the legend shows.
+ */
 export function TimeChart({
   title,
   lines,

@@ -2,7 +2,7 @@ import { useEffect, useState } from "preact/hooks";
 
 import { duration, moment } from "../core/format";
 
-/** A point in time, as short as possible; the exact one appears on hovering. */
+/** Shows a time in its shortest form, with the full time as a tooltip. */
 export function Time({ at }: { at: number }) {
   const date = new Date(at);
   return (
@@ -12,7 +12,7 @@ export function Time({ at }: { at: number }) {
   );
 }
 
-/** The current time, which makes the component draw again at this interval. */
+/** Returns the current time, and re-renders the component every `everyMillis`. */
 export function useNow(everyMillis = 10_000): number {
   const [now, setNow] = useState(Date.now());
   useEffect(() => {
@@ -22,7 +22,7 @@ export function useNow(everyMillis = 10_000): number {
   return now;
 }
 
-/** How long ago something was: `12 min ago`. */
+/** Shows a relative time, such as `12 min ago`. */
 export function Ago({ at }: { at: number }) {
   return <span title={new Date(at).toLocaleString("en-GB")}>{duration(useNow() - at)} ago</span>;
 }

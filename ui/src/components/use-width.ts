@@ -1,7 +1,7 @@
 import type { RefObject } from "preact";
 import { useLayoutEffect, useState } from "preact/hooks";
 
-/** Width of the element inside, in pixels; 0 until it is known. */
+/** Returns the inner width of an element in pixels, or 0 until it has been measured. */
 export function useWidth(frame: RefObject<Element | null>): number {
   const [width, setWidth] = useState(0);
   useLayoutEffect(() => {

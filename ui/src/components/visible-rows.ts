@@ -1,9 +1,9 @@
 import type { RefObject } from "preact";
 import { useLayoutEffect, useState } from "preact/hooks";
 
-/** Shorter lists are drawn as a whole, so that the browser's search finds everything. */
+/** Lists with up to this many rows are rendered in full, so that the browser's search finds every row. */
 const DRAWN_ALWAYS = 80;
-/** Rows above and below the window. */
+/** Number of extra rows rendered above and below the viewport. */
 const MARGIN = 12;
 const ROW_HEIGHT = 32;
 
@@ -14,7 +14,7 @@ interface RowRange {
   height: number;
 }
 
-/** The rows of a long list that are in the window; only these are drawn. All rows need the same height. */
+/** Returns the range of rows to render for the current viewport. All rows must have the same height. */
 export function useVisibleRows(body: RefObject<HTMLElement | null>, count: number): RowRange {
   const [range, setRange] = useState<RowRange>({ first: 0, last: DRAWN_ALWAYS, height: ROW_HEIGHT });
   const isLong = count > DRAWN_ALWAYS;
@@ -24,7 +24,7 @@ export function useVisibleRows(body: RefObject<HTMLElement | null>, count: numbe
       if (!body.current) return;
       const height = body.current.querySelector<HTMLElement>("tr:not([aria-hidden])")?.offsetHeight ?? ROW_HEIGHT;
       const top = -body.current.getBoundingClientRect().top;
-      // In steps, so that most scroll events change nothing.
+      // Round to multiples of 8 rows, so that most scroll events do not cause a re-render.
       const first = Math.max(0, Math.floor(top / height / 8) * 8 - MARGIN);
       const last = first + Math.ceil(window.innerHeight / height / 8) * 8 + 2 * MARGIN + 8;
       setRange((old) =>

@@ -11,7 +11,7 @@ import { Icon, type IconKind } from "./icon";
 import { LoadedData } from "./loaded-data";
 import { StatusMark } from "./status";
 
-/** One step of an explanation, such as the intention. */
+/** One step of an explanation, such as the intention check. */
 interface ExplainStep {
   ID: string;
   Title: string;
@@ -23,19 +23,19 @@ interface ExplainStep {
   Entry?: { Kind: string; Name: string; Index: number };
 }
 
-/** Answer of `/v1/agent/explain/…`. */
+/** Response of `/v1/agent/explain/…`. */
 export interface Explanation {
   Question: string;
   /** `works`, `degraded`, `fails` or `unknown`. */
   Verdict: string;
   Summary: string;
-  /** ID of the step that is the cause; empty: none. */
+  /** ID of the step that caused the verdict, or empty if there is none. */
   Cause: string;
   Remedy: string;
   Steps: readonly ExplainStep[];
 }
 
-/** Path of the explanation that is shown. */
+/** API path of the explanation being shown, or `undefined` if the panel is closed. */
 const question = signal<string | undefined>(undefined);
 
 export interface ExplainedCall {
@@ -45,27 +45,30 @@ export interface ExplainedCall {
   path?: string;
 }
 
-/** Opens the panel "Why?" for a call between two services. */
+/** Opens the "Why?" panel for a call between two services. */
 export function explainCall({ source, destination, method = "", path = "" }: ExplainedCall): void {
   question.value = url`/v1/agent/explain/call?source=${source}&destination=${destination}&method=${method}&path=${path}`;
 }
 
-/** Opens the panel for a request (by its id), a DNS name, or the health of a service. */
+/** Opens the "Why?" panel for a request ID, a DNS name, or the health of a service. */
 export function explain(subject: "request" | "dns" | "health", name: string): void {
   question.value = url`/v1/agent/explain/${subject}/${name}`;
 }
 
-/** Shows what decides about a request, step by step. The shell has one; `explainCall` and `explain` open it. */
+/**
+ * The panel that shows an explanation step by step. The shell renders a single instance, which `explainCall` and
+ * `explain` open.
+ */
 export function WhyPanel() {
   const path = question.value;
   return path ? <OpenPanel key={path} path={path} /> : null;
 }
 
 function OpenPanel({ path }: { path: string }) {
-  // Each read probes the call.
+  // Limit the reload rate, because each read makes the agent probe the call.
   const explanation = useResource<Explanation>(path, ["config", "services", "checks"], { atMostEveryMillis: 5_000 });
   const [openedAt] = useState(Date.now());
-  // The verdict of an earlier visit may be the opposite of the one that is on its way.
+  // Ignore data cached before the panel opened, because its verdict may no longer be true.
   const data = explanation.at >= openedAt ? explanation.data : undefined;
   return (
     <Dialog title={data ? data.Question : "Why?"} isPanel onClose={() => void (question.value = undefined)}>
@@ -87,7 +90,7 @@ const VERDICTS: readonly { name: string; word: string; icon: IconKind }[] = [
   { name: "fails", word: "Fails", icon: "fails" },
 ];
 
-/** An explanation: the answer first, then its steps in the order in which a request passes them. */
+/** Renders the verdict of an explanation, followed by its steps in the order in which a request passes through them. */
 export function ExplanationSteps({ explanation }: { explanation: Explanation }) {
   const verdict = VERDICTS.find(({ name }) => name === explanation.Verdict) ?? UNKNOWN;
   return (

@@ -3,7 +3,7 @@ import test from "node:test";
 
 import { adviceOf, classifyError, lostAnswer, type ApiErrorKind } from "./api-error";
 
-test("errors are classified by who can act", () => {
+test("errors are classified by status and reason", () => {
   const cases: [string, number, string, ApiErrorKind][] = [
     ["GET", 403, "acl.denied", "denied"],
     ["GET", 401, "acl.disabled", "denied"],
@@ -18,7 +18,7 @@ test("errors are classified by who can act", () => {
     assert.equal(classifyError(method, status, reason, "x").kind, kind, `${status} ${reason}`);
 });
 
-test("a write without a clear answer is perhaps done", () => {
+test("write without a definite response has an unknown outcome", () => {
   assert.equal(classifyError("PUT", 500, "raft.outcome_unknown", "").kind, "unknown-outcome");
   assert.equal(classifyError("PUT", 504, "", "").kind, "unknown-outcome");
   assert.equal(classifyError("GET", 504, "", "").kind, "unreachable");
@@ -26,7 +26,7 @@ test("a write without a clear answer is perhaps done", () => {
   assert.equal(lostAnswer("GET", false).kind, "unreachable");
 });
 
-test("the missing right is read from the text", () => {
+test("missing permission is parsed from the error message", () => {
   const text =
     "Permission denied: token with AccessorID '1f4c' lacks permission 'key:read' on \"app/\". To allow it: weft acl token update";
   const error = classifyError("GET", 403, "acl.denied", text);

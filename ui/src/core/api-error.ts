@@ -1,34 +1,34 @@
-/** Errors of requests, classified by what can be done about them. */
+/** Category of a failed request, which determines how the user can recover. */
 
 export type ApiErrorKind =
-  /** The token lacks a permission, or there is no such token. */
+  /** The token lacks a permission or does not exist. */
   | "denied"
   | "not-found"
-  /** The record was changed in the meantime. */
+  /** The record was modified concurrently. */
   | "conflict"
-  /** The request itself is wrong; the text says how. */
+  /** The request is invalid. The error text has the details. */
   | "invalid"
-  /** No leader, no server, or too many requests: a later try may succeed. */
+  /** There is no leader or reachable server, or a rate limit was hit. A retry may succeed. */
   | "unavailable"
   /** The agent does not respond. */
   | "unreachable"
-  /** A write whose answer was lost: it is perhaps done. */
+  /** The response to a write was lost, so the write may or may not have been applied. */
   | "unknown-outcome"
   | "failed";
 
-/** A permission, such as `key:read` on `app/`. */
+/** A permission that the token lacks, such as `key:read` on `app/`. */
 export interface MissingRight {
-  /** Such as `key:read`. */
+  /** Resource type and access level, such as `key:read`. */
   right: string;
-  /** Empty: the right has no name, such as `operator:read`. */
+  /** Name of the resource. Empty for permissions that take no name, such as `operator:read`. */
   name: string;
 }
 
 export interface ApiError {
   kind: ApiErrorKind;
-  /** 0: there was no answer. */
+  /** HTTP status, or 0 if there was no response. */
   status: number;
-  /** Stable id, as `weft explain` knows it; empty: none. */
+  /** Stable error ID that `weft explain` accepts, or empty if there is none. */
   reason: string;
   text: string;
   missing?: MissingRight;
@@ -44,7 +44,7 @@ const TRY_LATER = new Set([
   "rpc.unanswered",
 ]);
 
-/** The error behind an answer with a status from 400. */
+/** Builds the error for a response with status 400 or higher. */
 export function classifyError(method: string, status: number, reason: string, text: string): ApiError {
   const message = text.trim().slice(0, 4_000) || `The agent answered with status ${status}.`;
   const missing = missingRight(message);
@@ -53,7 +53,7 @@ export function classifyError(method: string, status: number, reason: string, te
 
 function kindOf(method: string, status: number, reason: string): ApiErrorKind {
   if (PERHAPS_DONE.has(reason)) return "unknown-outcome";
-  // A gateway between browser and agent may have forwarded the request.
+  // These statuses come from a reverse proxy, which may already have forwarded the request to the agent.
   if (reason === "" && status >= 502 && status <= 504) return method === "GET" ? "unreachable" : "unknown-outcome";
   if (status === 429 || TRY_LATER.has(reason)) return "unavailable";
   if (status === 401 || status === 403) return "denied";
@@ -62,19 +62,22 @@ function kindOf(method: string, status: number, reason: string): ApiErrorKind {
   return status < 500 ? "invalid" : "failed";
 }
 
-/** The error of a request without an answer. */
+/** Builds the error for a request that received no response. */
 export function lostAnswer(method: string, isTimeout: boolean): ApiError {
   const text = isTimeout ? "The agent did not answer in time." : "The agent does not respond.";
   return { kind: method === "GET" ? "unreachable" : "unknown-outcome", status: 0, reason: "", text };
 }
 
-/** Reads the missing permission from the text of a refusal. */
+/** Parses the missing permission from an ACL error message. */
 function missingRight(text: string): MissingRight | undefined {
   const found = /lacks permission '([\w-]+:\w+)'(?: on "((?:[^"\\]|\\.)*)")?/.exec(text);
   return found?.[1] ? { right: found[1], name: found[2] ?? "" } : undefined;
 }
 
-/** Advice of the agent after the first sentence of a refusal, such as the rule that would allow the request. */
+/**
+ * Returns the advice that follows the first sentence of an ACL error, such as the rule that would allow the
+ * request.
+ */
 export function adviceOf(error: ApiError): string {
   const start = error.text.indexOf(". ");
   return error.missing && start > 0 ? error.text.slice(start + 2) : "";

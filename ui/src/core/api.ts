@@ -1,8 +1,8 @@
 /**
- * Requests to the agent's HTTP API.
+ * Client for the agent's HTTP API.
  *
- * Errors are values, not exceptions, so that each caller decides what they mean. Use `useResource` for data that is shown,
- * and {@link write} for changes.
+ * Errors are returned rather than thrown, so that each caller decides how to handle them. Use `useResource` for
+ * data that is displayed, and {@link write} for changes.
  */
 import { withKeys } from "./service-name";
 import { inNamespace } from "./namespace";
@@ -12,44 +12,50 @@ import { withQuery } from "./paths";
 import { token } from "./session";
 
 export interface ReplyInfo {
-  /** Catalog index of the answer; 0: none. */
+  /** Catalog index of the response, or 0 if there is none. */
   index: number;
-  /** Rows are missing that the token may not read. */
+  /** Whether ACLs removed rows from the response. */
   isFiltered: boolean;
-  /** Their number; 0: unknown. */
+  /** Number of rows that ACLs removed, or 0 if unknown. */
   hiddenRows: number;
-  /** False: no leader is known, so this is what the agent has seen last. */
+  /** Whether the agent knows a leader. If not, the data may be stale. */
   hasLeader: boolean;
-  /** Settings without effect in what was written. */
+  /** Warnings about written settings that have no effect. */
   warnings: string;
 }
 
 export type ApiResult<T> = { ok: true; data: T; info: ReplyInfo } | { ok: false; error: ApiError };
 
 export interface RequestOptions {
-  /** Text is sent as it is, everything else as JSON. */
+  /** Request body. A string is sent unchanged, and any other value is encoded as JSON. */
   body?: unknown;
   timeoutMillis?: number;
   signal?: AbortSignal;
-  /** Another token than that of this tab. */
+  /** Token to use instead of this tab's token. */
   token?: string;
-  /** Catalog index that the record still has to have; another one is an error of the kind `conflict`. */
+  /**
+   * Expected modify index for check-and-set. If the record has a different index, the request fails with
+   * `conflict`.
+   */
   cas?: number;
 }
 
-/** Answers that have a namespace beside each name. */
+/** Endpoints whose responses have separate name and namespace fields, which `withKeys` combines. */
 const CONSUL_FORMS = /^\/v1\/(internal\/ui|health|config|connect\/intentions)\b/;
 
 const READ_MILLIS = 30_000;
-/** Writes may wait for a new leader. */
+/** Timeout for writes. It is longer than for reads because a write may wait for a leader election. */
 const WRITE_MILLIS = 60_000;
 
-/** Reads: `await read<CatalogNode[]>("/v1/catalog/nodes")`. */
+/** Sends a GET request, as in `await read<CatalogNode[]>("/v1/catalog/nodes")`. */
 export function read<T>(path: string, options: RequestOptions = {}): Promise<ApiResult<T>> {
   return request("GET", path, { timeoutMillis: READ_MILLIS, ...options });
 }
 
-/** Changes something. The error kind `unknown-outcome` means: it is perhaps done; look again before you repeat it. */
+/**
+ * Sends a write request. After an `unknown-outcome` error, the write may have been applied, so re-read the data
+ * before retrying.
+ */
 export function write<T>(
   method: "PUT" | "POST" | "DELETE",
   path: string,
@@ -87,7 +93,7 @@ async function request<T>(method: string, path: string, options: RequestOptions)
     };
   const body = parseBody(text, response.headers.get("Content-Type") ?? "");
   const data = CONSUL_FORMS.test(path) && /"(\w*Namespace|SourceNS)"/.test(text) ? withKeys(body) : body;
-  // With `wait-for-proxies`, the usual answer is a part of this one.
+  // A failed check-and-set returns `false`. With `wait-for-proxies`, that value is nested in `Result`.
   const isRefused =
     data === false || (typeof data === "object" && data !== null && "Result" in data && data.Result === false);
   if (options.cas !== undefined && isRefused) {
@@ -97,7 +103,7 @@ async function request<T>(method: string, path: string, options: RequestOptions)
   return { ok: true, data: data as T, info: replyInfo(response.headers) };
 }
 
-/** Headers of all requests. */
+/** Returns the authentication headers for an API request. */
 export function requestHeaders(secret = token.value): Record<string, string> {
   return secret === "" ? {} : { "X-Consul-Token": secret };
 }

@@ -1,8 +1,9 @@
 /**
- * Copies text to the clipboard; false: the browser refuses it.
+ * Copies text to the clipboard. Returns false if the browser refuses.
  *
- * Only pages with HTTPS, or on this machine, have `navigator.clipboard`. On others, a text field with the selected text is
- * copied. It stands beside `control`, because nothing outside of an open dialog can be selected.
+ * `navigator.clipboard` is only available over HTTPS or on localhost. The fallback selects the text in a temporary
+ * text area and copies it from there. The text area is inserted next to `control`, because text outside an open
+ * modal dialog cannot be selected.
  */
 export async function copyText(text: string, control: HTMLElement): Promise<boolean> {
   if (window.isSecureContext) {

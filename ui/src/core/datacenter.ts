@@ -1,7 +1,8 @@
 /**
  * The datacenter that this page shows.
  *
- * It is part of the address. Another one is another page load, so that no data of the previous one stays.
+ * The datacenter is part of the URL. Switching datacenters reloads the page, which discards all data of the
+ * previous datacenter.
  */
 import { parseAddress, withQuery } from "./paths";
 import { settings } from "./settings";
@@ -11,15 +12,15 @@ const own = settings.datacenter;
 export const datacenter =
   typeof window === "undefined" ? own : parseAddress(settings.contentPath, own, window.location).datacenter;
 
-/** Each agent answers this itself, also while the shown datacenter cannot be reached. */
+/** The local agent always serves this endpoint, so it works even if the selected datacenter is unreachable. */
 export const DATACENTER_LIST = "/v1/catalog/datacenters";
 
-/** Adds the datacenter to a path of the API, if it is not that of this page's agent. */
+/** Adds the `dc` parameter to an API path if the selected datacenter is not the local agent's. */
 export function inDatacenter(path: string, wanted = datacenter): string {
   return wanted === own || path === DATACENTER_LIST ? path : withQuery(path, { dc: wanted });
 }
 
-/** Whether a path of the API is about this page's agent, although the page shows another datacenter. */
+/** Returns whether an API path would return data about the local agent while the page shows a remote datacenter. */
 export function isOfOtherAgent(path: string, wanted = datacenter): boolean {
   return wanted !== own && path.startsWith("/v1/agent/");
 }

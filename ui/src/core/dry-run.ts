@@ -1,10 +1,10 @@
-/** Requests that show what a write would change. */
+/** Dry-run requests, which preview the effect of a write. */
 import { write, type ApiResult, type RequestOptions } from "./api";
 
-/** No record has this index, so servers of an older version, which ignore `dry-run`, write nothing either. */
+/** Older servers ignore `dry-run`. The `cas` index matches no record, which prevents them from applying the write. */
 const QUERY = "dry-run&cas=18446744073709551615";
 
-/** What `method path` would change; nothing is written. */
+/** Returns what the request would change, without writing anything. */
 export async function planWrite<T>(
   method: "PUT" | "DELETE",
   path: string,

@@ -3,7 +3,7 @@ import test from "node:test";
 
 import { EventParser } from "./event-stream";
 
-test("events are complete at an empty line, wherever the text is cut", () => {
+test("events are parsed regardless of chunk boundaries", () => {
   const text =
     'event: hello\ndata: {"Node":"s1"}\n\n:\n\nevent: change\r\ndata: {"Topic":"kv",\r\ndata: "Index":7}\r\n\r\n';
   const expected = [
@@ -18,6 +18,6 @@ test("events are complete at an empty line, wherever the text is cut", () => {
   );
 });
 
-test("an event without an end is refused", () => {
+test("unterminated event over the size limit is rejected", () => {
   assert.throws(() => new EventParser().push("x".repeat(1_000_001)), /without an end/);
 });

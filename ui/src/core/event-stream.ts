@@ -1,14 +1,17 @@
-/** Events of a `text/event-stream`, read from `fetch`: `EventSource` cannot send the header with the token. */
+/**
+ * An event of a `text/event-stream`. The UI reads the stream with `fetch`, because `EventSource` cannot send the
+ * token header.
+ */
 
 export interface ServerEvent {
   name: string;
   data: string;
 }
 
-/** Longest text without the end of an event; a server that sends more is not one of ours. */
+/** Maximum length of an unterminated event. A weft agent never sends events this large. */
 const PENDING_CHARS_MAX = 1_000_000;
 
-/** Splits a stream of text into events. Comments are left out. */
+/** Splits a text stream into server-sent events, skipping comments. */
 export class EventParser {
   private pending = "";
 

@@ -7,7 +7,7 @@ function check<T>(format: (value: T) => string, cases: readonly [T, string][]): 
   for (const [value, expected] of cases) assert.equal(format(value), expected);
 }
 
-test("numbers are short", () => {
+test("numbers are formatted compactly with their unit", () => {
   check(short, [
     [0, "0"],
     [4.64, "4.6"],
@@ -36,7 +36,7 @@ test("numbers are short", () => {
   ]);
 });
 
-test("a small share is not nothing, and nearly all is not all", () => {
+test("percentages near 0 and 100 are not rounded to 0 or 100", () => {
   check(percent, [
     [0, "0 %"],
     [0.0001, "<0.1 %"],
@@ -47,7 +47,7 @@ test("a small share is not nothing, and nearly all is not all", () => {
   ]);
 });
 
-test("durations have one unit", () => {
+test("durations are formatted with a single unit", () => {
   check(duration, [
     [400, "0.4 s"],
     [8_000, "8 s"],
@@ -59,14 +59,14 @@ test("durations have one unit", () => {
   ]);
 });
 
-test("a moment of today is its time of day", () => {
+test("times omit the date if it is today and the year if it is this year", () => {
   const now = new Date(2026, 2, 12, 14, 32).getTime();
   assert.equal(moment(now, now), "14:32");
   assert.equal(moment(new Date(2026, 1, 3, 9, 5).getTime(), now), "3 Feb, 09:05");
   assert.equal(moment(new Date(2024, 1, 3).getTime(), now), "3 Feb 2024");
 });
 
-test("lists become sentences", () => {
+test("name lists and counts are formatted as English phrases", () => {
   assert.deepEqual(
     [[], ["a"], ["a", "b"], ["a", "b", "c", "d"]].map((list) => names(list)),
     ["", "a", "a and b", "a, b and 2 more"],

@@ -1,9 +1,9 @@
 /**
- * Notifications about new data: one event stream for the whole tab.
+ * Change notifications, delivered over one event stream per browser tab.
  *
- * The stream names only the topic that has changed; components that show it read the usual endpoint again. While the stream is
- * interrupted, all topics count as changed at each try to reconnect, so that the page recovers by itself. A hidden tab has
- * no connection.
+ * An event contains only the topic that changed, and the subscribed components then reload their data. While the
+ * stream is down, each reconnection attempt treats all topics as changed, so that the page recovers automatically.
+ * A hidden tab closes its stream.
  */
 import { signal } from "@preact/signals";
 
@@ -15,31 +15,34 @@ import { token } from "./session";
 
 export type LiveTopic =
   | ("nodes" | "services" | "checks" | "kv" | "sessions" | "config" | "acl" | "leader")
-  /** While these are shown, agents report every 5 seconds. */
+  /** Agents report every 5 seconds while a client is subscribed to any of these topics. */
   | ("traffic" | "proxies" | "refusals" | "diagnostics");
 
-/** `polling`: the token may not have a stream; `lost`: reconnecting; `paused`: the tab is hidden. */
+/**
+ * State of the event stream. It is `polling` if the token may not open a stream, `lost` while reconnecting, and
+ * `paused` while the tab is hidden.
+ */
 export const connectionState = signal<"connecting" | "live" | "polling" | "lost" | "paused">("connecting");
-/** When data arrived last, Unix time in milliseconds. */
+/** Time at which data last arrived, in Unix milliseconds. */
 export const lastDataAt = signal(0);
 
 const RETRY_MILLIS_MAX = 15_000;
-/** The server sends a comment every 15 seconds. */
+/** Idle timeout of the stream. The server sends a keep-alive comment every 15 seconds. */
 const SILENCE_MILLIS_MAX = 40_000;
-/** Screens subscribe one after the other; one new stream has them all. */
+/** Debounce delay, so that consecutive subscriptions result in a single new stream. */
 const SETTLE_MILLIS = 50;
 
-/** Needs a right of its own: without it, the agent refuses the whole stream. */
+/** This topic requires an additional permission. If the token lacks it, the agent rejects the whole stream. */
 const GUARDED_TOPIC = "acl";
 let mayFollowGuarded = true;
 
 const listeners = new Map<LiveTopic, Set<() => void>>();
 let stream: { topics: string; controller: AbortController } | undefined;
 let settling: ReturnType<typeof setTimeout> | undefined;
-/** Number of open streams: two while a new one replaces another. */
+/** Number of open streams. It is briefly 2 while a new stream replaces the old one. */
 let openStreams = 0;
 
-/** Calls `onChange` when one of the topics has changed; returns a function that ends it. */
+/** Calls `onChange` whenever one of the topics changes. Returns a function that unsubscribes. */
 export function subscribe(topics: readonly LiveTopic[], onChange: () => void): () => void {
   for (const topic of topics) {
     const set = listeners.get(topic) ?? new Set();
@@ -56,7 +59,7 @@ export function subscribe(topics: readonly LiveTopic[], onChange: () => void): (
   };
 }
 
-/** Starts to follow the visibility of the tab, and the token. */
+/** Pauses the stream while the tab is hidden, and restarts it when the token changes. */
 export function startLiveData(): void {
   document.addEventListener("visibilitychange", () => {
     if (document.hidden) stop("paused");
@@ -78,12 +81,12 @@ function stop(state: typeof connectionState.value): void {
   connectionState.value = state;
 }
 
-/** Reads all shown data again. */
+/** Notifies all subscribers, so that they reload their data. */
 export function notifyAll(): void {
   for (const onChange of new Set([...listeners.values()].flatMap((set) => [...set]))) onChange();
 }
 
-/** Opens a new stream if the topics are others now. */
+/** Opens a new stream after a short delay if the set of subscribed topics has changed. */
 function settle(): void {
   clearTimeout(settling);
   settling = setTimeout(() => {
@@ -97,19 +100,19 @@ function settle(): void {
     const previous = stream?.controller;
     const controller = new AbortController();
     stream = { topics: wanted, controller };
-    // The previous stream ends when the new one is open, so that no change is missed between them.
+    // Close the previous stream only after the new one is open, so that no change is missed.
     void follow(wanted, controller.signal, () => previous?.abort());
   }, SETTLE_MILLIS);
 }
 
-/** Reads the stream until `signal` ends it, and reconnects after errors. */
+/** Reads the stream until `signal` is aborted, and reconnects after errors. */
 async function follow(topics: string, signal: AbortSignal, onOpen: () => void): Promise<void> {
   const isOver = () => signal.aborted;
   for (let failures = 0; !isOver(); failures++) {
     let opened = 0;
     try {
       await readStream(topics, signal, () => {
-        // Changes since the data was read are missing, unless another stream was open.
+        // If no other stream was open, changes since the last read may have been missed.
         const hasMissedChanges = openStreams === 0;
         opened = 1;
         openStreams += 1;

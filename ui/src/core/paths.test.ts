@@ -8,7 +8,7 @@ const parse = (address: string) => {
   return [datacenter, path, query.toString()];
 };
 
-test("an address has a datacenter and a path", () => {
+test("URL is split into datacenter, path and query", () => {
   assert.deepEqual(parse("/ui/dc1/services/web%2F1/instances?filter=a%20b"), [
     "dc1",
     "services/web%2F1/instances",
@@ -19,7 +19,7 @@ test("an address has a datacenter and a path", () => {
   assert.deepEqual(parse("/ui/dc1"), ["dc1", "", ""]);
 });
 
-test("addresses of Consul's UI are read", () => {
+test("Consul UI URL formats are parsed", () => {
   const cases = [
     ["/ui/#/dc1/services?status=critical", "services", "status=critical"],
     ["/ui/~default/dc1/nodes", "nodes", ""],
@@ -29,7 +29,7 @@ test("addresses of Consul's UI are read", () => {
   for (const [address = "", ...expected] of cases) assert.deepEqual(parse(address), ["dc1", ...expected], address);
 });
 
-test("a namespace comes before the datacenter", () => {
+test("namespace is parsed from the segment before the datacenter", () => {
   const namespace = (address: string) => parseAddress("/ui/", "dc1", new URL(address, "http://localhost")).namespace;
   assert.deepEqual(["/ui/dc1/nodes", "/ui/_default/~Shop/dc1/nodes", "/ui/~*/dc1/"].map(namespace), [
     "default",
@@ -38,7 +38,7 @@ test("a namespace comes before the datacenter", () => {
   ]);
 });
 
-test("a pattern selects parts of a path", () => {
+test("path pattern extracts named, optional and wildcard parameters", () => {
   const cases: [string, string, Record<string, string> | undefined][] = [
     ["services", "services", {}],
     ["services", "services/", {}],
@@ -54,7 +54,7 @@ test("a pattern selects parts of a path", () => {
     assert.deepEqual(matchPath(pattern, path), expected, `${pattern} ${path}`);
 });
 
-test("values in URLs are encoded", () => {
+test("values interpolated into URLs are percent-encoded", () => {
   assert.equal(url`/v1/kv/${slashed("app/a b?#")}?recurse=${"x&y"}`, "/v1/kv/app/a%20b%3F%23?recurse=x%26y");
   assert.equal(url`services/${"../<b>"}`, "services/..%2F%3Cb%3E");
   assert.equal(withQuery("/v1/x?window=1m", { until: 7, service: "", name: undefined }), "/v1/x?window=1m&until=7");

@@ -1,20 +1,23 @@
 /**
- * Addresses of the UI as pure functions: building, reading and matching them.
+ * Pure functions that build, parse and match the URLs of the UI.
  *
- * An address is `CONTENT_PATH DATACENTER/PATH?QUERY`, such as `/ui/dc1/services/web?filter=x`. A namespace comes before
- * the datacenter: `/ui/~shop/dc1/…`, or `~*` for all. Other addresses of Consul's UI are read too: with a partition
- * (`/ui/_default/…`), or behind `#` (`/ui/#/dc1/…`).
+ * A URL has the form `CONTENT_PATH DATACENTER/PATH?QUERY`, such as `/ui/dc1/services/web?filter=x`. An optional
+ * namespace precedes the datacenter, as in `/ui/~shop/dc1/…`, and `~*` selects all namespaces. Consul UI URLs with
+ * a partition (`/ui/_default/…`) or a fragment (`/ui/#/dc1/…`) are also accepted.
  */
 import { DEFAULT_NAMESPACE } from "./service-name";
 
-/** Text that is already encoded, and that {@link url} inserts as it is. */
+/** Text that is already URL-encoded, which {@link url} inserts unchanged. */
 export interface EncodedText {
   readonly encoded: string;
 }
 
 type UrlValue = string | number | EncodedText;
 
-/** Builds a URL; each inserted value is encoded: url`/v1/catalog/service/${name}?filter=${filter}`. */
+/**
+ * Template tag that builds a URL and encodes each interpolated value, as in
+ * url`/v1/catalog/service/${name}?filter=${filter}`.
+ */
 export function url(texts: TemplateStringsArray, ...values: UrlValue[]): string {
   return texts.reduce((sum, text, index) => sum + encode(values[index - 1] ?? "") + text);
 }
@@ -23,28 +26,28 @@ function encode(value: UrlValue): string {
   return typeof value === "object" ? value.encoded : encodeURIComponent(value);
 }
 
-/** A key of the key/value store, or another name with slashes, which stay as they are: url`/v1/kv/${slashed(key)}`. */
+/** Encodes a name, such as a KV key, but preserves its slashes. Use it as in url`/v1/kv/${slashed(key)}`. */
 export function slashed(name: string): EncodedText {
   return { encoded: name.split("/").map(encodeURIComponent).join("/") };
 }
 
-/** Adds query parameters to an address; empty ones are left out. */
+/** Adds query parameters to a URL, omitting those with empty values. */
 export function withQuery(address: string, parameters: Record<string, string | number | undefined>): string {
   const given = Object.entries(parameters).filter(([, value]) => value !== undefined && value !== "");
   const query = given.map(([name, value]) => url`${name}=${value ?? ""}`).join("&");
   return query === "" ? address : `${address}${address.includes("?") ? "&" : "?"}${query}`;
 }
 
-/** What an address selects. */
+/** The parsed form of a UI URL. */
 export interface PageAddress {
   datacenter: string;
   namespace: string;
-  /** Below the datacenter, still encoded, without slashes at the ends of a screen's name: `services/web`. */
+  /** The URL-encoded path after the datacenter, without a leading slash, such as `services/web`. */
   path: string;
   query: URLSearchParams;
 }
 
-/** Reads an address. `own`: the datacenter of this agent, which addresses may leave out. */
+/** Parses a UI URL. `own` is the local agent's datacenter, which is the default if the URL has none. */
 export function parseAddress(
   contentPath: string,
   own: string,
@@ -74,23 +77,24 @@ export function parseAddress(
   };
 }
 
-/** First parts of addresses without a datacenter. */
+/** Top-level screen names. A URL that starts with one of these has no datacenter segment. */
 const SCREEN_NAMES = new Set(
   "overview traffic refusals changes services nodes kv sessions intentions config acls proxies certificates peers diagnostics oidc".split(
     " ",
   ),
 );
 
-/** Values of the named parts of a pattern. */
+/** Values of the named parameters in a path pattern. */
 export type PathParameters = Readonly<Record<string, string>>;
 
 /**
- * Compares a path with a pattern such as `services/:name/:tab?`, whose last part may be optional (`?`), or `*name` for all
- * the rest with its slashes. Returns the decoded values, `""` for optional parts that are missing; `undefined`: no match.
+ * Matches a path against a pattern such as `services/:name/:tab?`. The last segment may be optional (`?`), or may
+ * be `*name` to capture the rest of the path, including slashes. Returns the decoded values, with `""` for a
+ * missing optional segment, or `undefined` if the path does not match.
  */
 export function matchPath(pattern: string, path: string): PathParameters | undefined {
   const parts = path.split("/");
-  // One slash at the end does not matter, but it does in the name of a folder.
+  // Ignore a trailing slash, except in `*` patterns, where it denotes a KV folder.
   if (parts.length > 1 && parts.at(-1) === "" && !pattern.includes("*")) parts.pop();
   const values: Record<string, string> = {};
   const wanted = pattern.split("/");
@@ -110,7 +114,7 @@ export function matchPath(pattern: string, path: string): PathParameters | undef
   return parts.length > wanted.length ? undefined : values;
 }
 
-/** Decodes a part of a path; malformed text stays as it is. */
+/** Decodes a path segment. Malformed input is returned unchanged. */
 function decode(part: string): string {
   try {
     return decodeURIComponent(part);

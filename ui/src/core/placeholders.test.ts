@@ -3,7 +3,7 @@ import test from "node:test";
 
 import { hasPlaceholder } from "./placeholders";
 
-test("placeholders are told from words that a command takes literally", () => {
+test("placeholders are distinguished from literal uppercase words", () => {
   for (const command of [
     "weft explain REASON",
     "weft explain call SOURCE db",

@@ -1,20 +1,18 @@
-/**
- * Questions to the user and short notices, without their appearance: `QuestionDialog` and `NoticeRegion` show them.
- */
+/** State of confirmation dialogs and notices. `QuestionDialog` and `NoticeRegion` render it. */
 import { signal } from "@preact/signals";
 
-/** A question with two answers. */
+/** The content of a yes/no confirmation dialog. */
 export interface UserQuestion {
   /** The question, such as "Delete 12 keys?". */
   title: string;
-  /** What follows from it. */
+  /** Describes the consequences of confirming. */
   text?: string;
-  /** The button that does it: a verb, such as "Delete". */
+  /** Label of the confirm button. Use a verb, such as "Delete". */
   yes: string;
   no?: string;
-  /** It cannot be undone. */
+  /** Whether the action is irreversible. */
   isDangerous?: boolean;
-  /** The user has to type this text first. */
+  /** Text that the user must type to enable the confirm button. */
   typed?: string;
 }
 
@@ -24,7 +22,11 @@ interface OpenQuestion extends UserQuestion {
 
 export const openQuestion = signal<OpenQuestion | undefined>(undefined);
 
-/** Asks in a dialog: `if (await ask({ title: "Delete app/limits?", yes: "Delete", isDangerous: true })) …`. */
+/**
+ * Opens a confirmation dialog and resolves to true if the user confirms.
+ *
+ * `if (await ask({ title: "Delete app/limits?", yes: "Delete", isDangerous: true })) …`
+ */
 export function ask(question: UserQuestion): Promise<boolean> {
   openQuestion.value?.answer(false);
   return new Promise((resolve) => {
@@ -36,7 +38,7 @@ export function ask(question: UserQuestion): Promise<boolean> {
   });
 }
 
-/** A short message that disappears by itself, unless it reports a problem. */
+/** A short message that is dismissed automatically, unless it reports a problem. */
 export interface UserNotice {
   id: number;
   text: string;
@@ -60,5 +62,8 @@ export function dismiss(id: number): void {
   notices.value = notices.value.filter((notice) => notice.id !== id);
 }
 
-/** Text for screen readers alone, such as a new problem. The shell reads it out politely. */
+/**
+ * Text announced only to screen readers, such as a new problem. The shell renders it in an `aria-live="polite"`
+ * region.
+ */
 export const announcement = signal("");

@@ -1,8 +1,9 @@
 /**
- * Data of the API that a screen shows, kept up to date.
+ * Caches API data and keeps it up to date.
  *
- * `useResource("/v1/catalog/nodes", ["nodes"])` reads the path once for all components that show it, and again when a topic
- * changes. When a later read fails, the data stays, with its time and the error. `LoadedData` draws all these states.
+ * `useResource("/v1/catalog/nodes", ["nodes"])` reads the path once for all components that use it, and reloads it
+ * when a topic changes. If a reload fails, the previous data is kept along with its timestamp and the error.
+ * `LoadedData` renders all of these states.
  */
 import { signal, type Signal } from "@preact/signals";
 import { useEffect, useRef } from "preact/hooks";
@@ -14,31 +15,31 @@ import { lastDataAt, subscribe, type LiveTopic } from "./live";
 import { token } from "./session";
 
 export interface ResourceState<T> {
-  /** The last answer; `undefined`: there was none yet. */
+  /** The last successful response, or `undefined` if there is none. */
   data: T | undefined;
   info: ReplyInfo | undefined;
-  /** When `data` arrived, Unix time in milliseconds. */
+  /** Time at which `data` arrived, in Unix milliseconds. */
   at: number;
-  /** Why the last read failed; `undefined`: it did not. */
+  /** Error of the last read, or `undefined` if it succeeded. */
   error: ApiError | undefined;
-  /** Since when reads fail, or no leader is known; 0: all is well. */
+  /** Time since which reads have been failing or no leader has been known, or 0 if the data is current. */
   staleSince: number;
   isLoading: boolean;
 }
 
 export interface Resource<T> extends ResourceState<T> {
-  /** Reads it again now, such as after a write. */
+  /** Reloads the data immediately, for example after a write. */
   reload: () => void;
 }
 
 interface ResourceOptions {
-  /** Least time between two reads, for large answers. */
+  /** Minimum interval between reloads. Use it for large responses. */
   atMostEveryMillis?: number;
-  /** Shows the data of the previous path until that of the new one is there. */
+  /** Keeps showing the data of the previous path until the new path has loaded. */
   keepsPrevious?: boolean;
 }
 
-/** Resources without users that are kept, so that going back shows them at once. */
+/** Maximum number of unused resources to keep cached, so that navigating back shows data immediately. */
 const IDLE_MAX = 40;
 
 const initial = { data: undefined, info: undefined, at: 0, error: undefined, staleSince: 0, isLoading: true };
@@ -53,10 +54,10 @@ class CachedResource {
 
   constructor(private readonly path: string) {}
 
-  /** Follows the topics until the returned function is called. */
+  /** Subscribes to the topics until the returned function is called. */
   use(topics: readonly LiveTopic[], everyMillis: number): () => void {
     this.users += 1;
-    // Changes are not noticed while nothing shows them.
+    // Reload for the first subscriber, because an unused resource receives no change notifications.
     if (this.users === 1) this.reload();
     const unsubscribe = subscribe(topics, () => this.reloadLater(everyMillis));
     return () => {
@@ -72,7 +73,7 @@ class CachedResource {
     if (!this.isReading) void this.readAll();
   };
 
-  /** Forgets the data, which another token may not read. */
+  /** Discards the data when the token changes, because the new token may not be allowed to read it. */
   reset(): void {
     this.state.value = initial;
     this.isOutdated = true;
@@ -92,7 +93,7 @@ class CachedResource {
       this.readAt = performance.now();
       const secret = token.value;
       let result = await read<unknown>(this.path);
-      // Without a leader, this agent still answers with what it has seen last.
+      // If there is no leader, fall back to a stale read.
       if (!result.ok && result.error.reason === "raft.no_leader") {
         const stale = await read<unknown>(`${this.path}${this.path.includes("?") ? "&" : "?"}stale`);
         if (stale.ok) result = { ...stale, info: { ...stale.info, hasLeader: false } };
@@ -115,7 +116,7 @@ class CachedResource {
           isLoading: false,
         };
       } else if (result.error.kind === "not-found" || result.error.kind === "denied") {
-        // It is gone, or the token may not read it any more.
+        // Discard the data, because the resource was deleted or the token can no longer read it.
         this.state.value = { ...initial, error: result.error, isLoading: false };
       } else {
         this.state.value = {
@@ -148,10 +149,10 @@ function resourceOf(path: string): CachedResource {
   return resource;
 }
 
-/** Never read: stands for a missing path. */
+/** Placeholder resource for an `undefined` path. It is never loaded. */
 const nothing = new CachedResource("");
 
-/** Shows an answer of the API and follows its changes. Without a path, nothing is read. */
+/** Loads an API path and reloads it when one of `topics` changes. Loads nothing if `path` is `undefined`. */
 export function useResource<T>(
   path: string | undefined,
   topics: readonly LiveTopic[] = [],

@@ -1,4 +1,7 @@
-/** Whether the token may do something, so that a screen can name the missing right instead of showing a useless button. */
+/**
+ * Checks the token's permissions, so that a screen can show the missing permission instead of a button that would
+ * fail.
+ */
 import { signal } from "@preact/signals";
 import { useEffect } from "preact/hooks";
 
@@ -7,19 +10,20 @@ import type { MissingRight } from "./api-error";
 import { settings } from "./settings";
 import { token } from "./session";
 
-/** Decisions by right and name, for the current token. They are kept until the token changes. */
+/** Cached authorization results, keyed by permission and resource name. The cache is cleared when the token changes. */
 const decisions = signal<ReadonlyMap<string, boolean>>(new Map());
 token.subscribe(() => (decisions.value = new Map()));
 
 const wanted = new Map<string, MissingRight>();
 let timer: ReturnType<typeof setTimeout> | undefined;
 
-/** Number of rights in one request. */
+/** Maximum number of permissions checked in one request. */
 const RIGHTS_MAX = 64;
 
 /**
- * Returns the right if the token lacks it, such as `useMissingRight("key:write", "app/limits")`. While that is not known,
- * the right counts as given: the agent decides in any case.
+ * Returns the permission if the token lacks it, as in `useMissingRight("key:write", "app/limits")`. Until the check
+ * completes, the permission is assumed to be granted. This is safe because the agent enforces ACLs on every
+ * request.
  */
 export function useMissingRight(right: string, name = ""): MissingRight | undefined {
   const key = `${right} ${name}`;

@@ -1,8 +1,9 @@
 /**
- * The current address, and moving to another one.
+ * Client-side routing.
  *
- * Links are ordinary `<a href={link`services/${name}`}>`: clicks on them are handled here. Inside an element with
- * `data-stay`, such as tabs, a click keeps the focus where it is; otherwise it moves to the new screen's heading.
+ * Links are ordinary `<a href={link`services/${name}`}>` elements, and this module intercepts clicks on them.
+ * Navigation moves the focus to the new screen's heading, unless the link is inside an element with `data-stay`,
+ * such as a tab bar.
  */
 import { computed, signal } from "@preact/signals";
 import { useEffect } from "preact/hooks";
@@ -15,37 +16,46 @@ import { settings } from "./settings";
 
 const { contentPath, datacenter: own } = settings;
 
-/** The address that is shown. */
+/** The parsed current URL. */
 export const address = signal<PageAddress>(
   typeof window === "undefined"
     ? { datacenter, namespace: DEFAULT_NAMESPACE, path: "overview", query: new URLSearchParams() }
     : parseAddress(contentPath, own, window.location),
 );
 
-/** The namespace that lists show; `*`: all. */
+/** The namespace that lists show, or `*` for all namespaces. */
 export const namespace = computed(() => address.value.namespace);
 
-/** Whether the screen's heading gets the focus as soon as it is drawn. */
+/** Whether the next heading to be rendered should get the focus. */
 let wantsHeadingFocus = false;
 
-/** Address of a screen in this datacenter; inserted values are encoded: link`services/${name}?filter=${text}`. */
+/**
+ * Template tag that builds the URL of a screen in the current datacenter and encodes each interpolated value, as in
+ * link`services/${name}?filter=${text}`.
+ */
 export function link(texts: TemplateStringsArray, ...values: Parameters<typeof url>[1][]): string {
   return linkToPath(url(texts, ...values));
 }
 
-/** Address of a path that is already encoded, in this datacenter and namespace or other ones. */
+/**
+ * Returns the URL for an already encoded path. The datacenter `to` and the namespace `within` default to the
+ * current ones.
+ */
 export function linkToPath(path: string, to = datacenter, within = namespace.value): string {
   return `${contentPath}${within === DEFAULT_NAMESPACE ? "" : url`~${within}/`}${encodeURIComponent(to)}/${path}`;
 }
 
 interface NavigationOptions {
-  /** Replaces the current entry of the browser's history. */
+  /** Replaces the current history entry instead of adding one. */
   replaces?: boolean;
-  /** Leaves the focus where it is. */
+  /** Keeps the current focus instead of moving it to the heading. */
   keepsFocus?: boolean;
 }
 
-/** Shows another address. With unsaved text, the user has to confirm it; the result is false if the user stays. */
+/**
+ * Navigates to a URL. If there are unsaved changes, prompts for confirmation first and returns false if the user
+ * cancels.
+ */
 export async function navigate(href: string, options: NavigationOptions = {}): Promise<boolean> {
   const target = new URL(href, window.location.href);
   if (target.pathname !== window.location.pathname && !(await mayLeave())) return false;
@@ -68,19 +78,19 @@ function show(keepsFocus: boolean): void {
   address.value = next;
 }
 
-/** Focuses the heading if a navigation has requested it; headings call it when they appear. */
+/** Focuses the heading if a navigation requested it. Used as the `ref` callback of the page heading. */
 export function focusHeading(heading: HTMLElement | null): void {
   if (!wantsHeadingFocus || !heading) return;
   wantsHeadingFocus = false;
   heading.focus({ preventScroll: true });
 }
 
-/** A query parameter of the address, and a function that sets it without a new entry in the browser's history. */
+/** Returns the value of a query parameter, and a setter that does not add a history entry. */
 export function useParameter(name: string, initial = ""): [string, (value: string) => void] {
   return [address.value.query.get(name) ?? initial, (value) => setParameter(name, value === initial ? "" : value)];
 }
 
-/** Sets a query parameter of the address; an empty value removes it. */
+/** Sets a query parameter in the current URL. An empty value removes the parameter. */
 export function setParameter(name: string, value: string): void {
   const target = new URL(window.location.href);
   if (value === "") target.searchParams.delete(name);
@@ -89,7 +99,7 @@ export function setParameter(name: string, value: string): void {
   address.value = { ...address.value, query: target.searchParams };
 }
 
-/** Texts that have not been saved; each entry is one editor. */
+/** One entry for each editor that has unsaved changes. */
 const unsaved = new Set<symbol>();
 
 /** Requires a confirmation before the user leaves a screen with unsaved text. */
@@ -115,11 +125,11 @@ async function mayLeave(): Promise<boolean> {
   return leaves;
 }
 
-/** Starts to follow clicks on links and the browser's buttons. */
+/** Starts handling link clicks and the browser's back and forward buttons. */
 export function startRouter(): void {
   const here = new URL(window.location.href);
   const first = address.value;
-  // A token in an address would be in histories and logs: it is removed, not used.
+  // Remove a token from the URL without using it, because URLs end up in browser history and logs.
   const hadToken = here.searchParams.has("token");
   here.searchParams.delete("token");
   first.query.delete("token");
@@ -157,7 +167,7 @@ function onClick(event: MouseEvent): void {
   const anchor = event.target instanceof Element ? event.target.closest("a") : null;
   const isOrdinary = event.button === 0 && !event.metaKey && !event.ctrlKey && !event.shiftKey && !event.altKey;
   if (!anchor || !isOrdinary || event.defaultPrevented || anchor.hasAttribute("download")) return;
-  // Links in pictures have an animated `href`.
+  // Read the attribute, because the `href` property of an SVG link is an `SVGAnimatedString`.
   const href = anchor.getAttribute("href") ?? "";
   const target = new URL(href, window.location.href);
   if (anchor.getAttribute("target") || href.startsWith("#") || target.origin !== window.location.origin) return;

@@ -3,7 +3,7 @@ import test from "node:test";
 
 import { covers, withKeys, withoutKeys } from "./service-name";
 
-test("names become keys, and names again", () => {
+test("withKeys qualifies names with their namespace and withoutKeys reverses it", () => {
   const upstreams = (own: string, other: string) => [
     { DestinationName: own },
     { DestinationName: other, DestinationNamespace: "default" },
@@ -23,7 +23,7 @@ test("names become keys, and names again", () => {
   assert.deepEqual(withoutKeys(rows("shop/")), rows(""));
 });
 
-test("a wildcard stands for one namespace, unless it names all", () => {
+test("wildcard matches one namespace unless the namespace is also a wildcard", () => {
   const covered = (pattern: string) => ["db", "shop/db"].filter((key) => covers(pattern, key));
   assert.deepEqual(["*", "Shop/*", "*/*", "db"].map(covered), [["db"], ["shop/db"], ["db", "shop/db"], ["db"]]);
 });

@@ -1,8 +1,8 @@
 /**
- * Names of services with their namespace.
+ * Namespace-qualified service names.
  *
- * Screens know a service by its key: `db` in `default`, and `shop/db` elsewhere. Consul's answers have the two parts apart, so
- * {@link withKeys} converts them when they arrive.
+ * The UI identifies a service by a key, such as `db` in the `default` namespace or `shop/db` in the namespace
+ * `shop`. Consul API responses have separate name and namespace fields, which {@link withKeys} converts to keys.
  */
 
 export const DEFAULT_NAMESPACE = "default";
@@ -13,7 +13,10 @@ export interface ServiceName {
   name: string;
 }
 
-/** The parts of a key. Only outside the mesh can a name in `default` have a slash. */
+/**
+ * Splits a key into namespace and name. A name in `default` can contain a slash only if the service is outside the
+ * mesh.
+ */
 export function splitKey(key: string): ServiceName {
   const [, namespace = DEFAULT_NAMESPACE, name = key] = /^([^/]+)\/(.+)$/.exec(key) ?? [];
   return { namespace, name };
@@ -27,7 +30,10 @@ export function keyIn(namespace: unknown, name: string): string {
 
 export const isWildcard = (key: string) => splitKey(key).name === "*";
 
-/** Whether a source or destination of an intention stands for a service. `*` is about one namespace. */
+/**
+ * Returns whether an intention's source or destination `pattern` matches a service. A bare `*` matches only one
+ * namespace.
+ */
 export function covers(pattern: string, key: string): boolean {
   const [wide, narrow] = [splitKey(pattern.toLowerCase()), splitKey(key.toLowerCase())];
   return [ALL_NAMESPACES, narrow.namespace].includes(wide.namespace) && ["*", narrow.name].includes(wide.name);
@@ -36,10 +42,13 @@ export function covers(pattern: string, key: string): boolean {
 type JsonObject = Record<string, unknown>;
 type Rename = (namespace: unknown, name: string) => string;
 
-/** Members with whatever users write. */
+/** Fields with arbitrary user content, which must not be converted. */
 const FREE_FORM = ["Meta", "NodeMeta", "LegacyMeta", "Config", "Arguments"];
 
-/** The members with a name or id, each with its namespace. `own`: that of the enclosing object. */
+/**
+ * Returns the name and ID fields of an object, each with its namespace. `own` is the namespace of the enclosing
+ * object.
+ */
 function namesIn(object: JsonObject, own: unknown): [field: string, namespace: unknown][] {
   const { Namespace } = object;
   if ("SourceName" in object)
@@ -70,7 +79,7 @@ function renamed(value: unknown, rename: Rename, own?: unknown): unknown {
   if (Array.isArray(value)) return value.map((item) => renamed(item, rename, own));
   if (typeof value !== "object" || value === null) return value;
   const object = { ...value } as JsonObject;
-  // The versions of a changed entry are shown and restored as they are.
+  // Do not convert a change log record, because its entry versions are displayed and restored verbatim.
   if (object.Kind === "config-entry") return value;
   for (const [member, inner] of Object.entries(object)) {
     if (!FREE_FORM.includes(member)) object[member] = renamed(inner, rename, object.Namespace ?? own);
@@ -82,14 +91,17 @@ function renamed(value: unknown, rename: Rename, own?: unknown): unknown {
   return object;
 }
 
-/** An answer or an entry with keys in place of names. The members with the namespaces stay. */
+/** Returns a copy of a response or entry in which names are replaced by keys. The namespace fields are kept. */
 export const withKeys = <T>(value: T) => renamed(value, keyIn) as T;
 
-/** The reverse of {@link withKeys}, for what is written. */
+/** Reverses {@link withKeys}, for request bodies. */
 export const withoutKeys = <T>(value: T) =>
   renamed(value, (namespace, key) => (keyIn(namespace, splitKey(key).name) === key ? splitKey(key).name : key)) as T;
 
-/** `Name` and `Namespace` of an entry, or of a reference in one of the namespace `own`, as {@link withKeys} leaves them. */
+/**
+ * Returns the `Name` and `Namespace` fields for a key, in the form that {@link withKeys} produces. For a reference
+ * inside an entry, `own` is the namespace of that entry.
+ */
 export function nameMembers(key: string, own = DEFAULT_NAMESPACE): { Name: string; Namespace?: string } {
   const { namespace, name } = splitKey(key);
   return {

@@ -1,20 +1,20 @@
 /**
- * The token of this tab.
+ * Stores the ACL token of this browser tab.
  *
- * It is in `sessionStorage`, which ends with the tab, and is sent only in the header `X-Consul-Token`. A new tab gets it
- * from another open one.
+ * The token is kept in `sessionStorage`, which is cleared when the tab closes, and is sent only in the
+ * `X-Consul-Token` header. A new tab obtains the token from another open tab.
  */
 import { signal } from "@preact/signals";
 
 import { settings } from "./settings";
 
 const STORAGE_KEY = "weft-token";
-/** Time for other tabs to reply before the first request. */
+/** Time to wait for another tab to supply a token before the first request is sent. */
 const OTHER_TABS_MILLIS = 100;
 
 type TabMessage = { kind: "request" } | { kind: "token"; token: string } | { kind: "sign-out" };
 
-/** Secret id of the token; empty: none. */
+/** Secret ID of the token, or empty if there is none. */
 export const token = signal("");
 
 const tabs =
@@ -22,18 +22,18 @@ const tabs =
 const send = (message: TabMessage) => tabs?.postMessage(message);
 
 /**
- * Whether access control is on and this tab has no token. Rows may then be missing without notice: the agent reports hidden
- * rows only to requests with a token.
+ * Returns whether ACLs are enabled and this tab has no token. In that case rows may be missing silently, because
+ * the agent reports filtered rows only to requests with a token.
  */
 export const isSignedOut = () => settings.aclsEnabled && token.value === "";
 
-/** Uses a token from now on, in all tabs that have none. */
+/** Sets the token in this tab and in all other tabs that have no token. */
 export function adoptToken(secret: string): void {
   setToken(secret);
   send({ kind: "token", token: secret });
 }
 
-/** Forgets the token in all tabs. */
+/** Clears the token in all tabs. */
 export function forgetToken(): void {
   setToken("");
   send({ kind: "sign-out" });
@@ -45,7 +45,7 @@ function setToken(secret: string): void {
   token.value = secret;
 }
 
-/** Takes over the token of this tab, or of another one. */
+/** Restores the token from `sessionStorage`, or requests it from another tab. */
 export async function restoreToken(): Promise<void> {
   token.value = sessionStorage.getItem(STORAGE_KEY) ?? "";
   const received = new Promise<void>((resolve) => {

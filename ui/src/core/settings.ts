@@ -1,17 +1,17 @@
 /**
- * Facts about the agent that serves this page.
+ * Settings of the agent that serves this page.
  *
- * The agent writes them into `<meta name="weft">`; the page's own scripts contain none of them.
+ * The agent injects them into `<meta name="weft">`, so that the scripts contain nothing specific to an agent.
  */
 export interface AgentSettings {
-  /** URL path of the UI, with slashes at both ends. */
+  /** URL path of the UI, with leading and trailing slashes. */
   contentPath: string;
   datacenter: string;
   /** Name of the agent's node. */
   node: string;
   version: string;
   aclsEnabled: boolean;
-  /** URL templates of external dashboards, such as `service`. */
+  /** URL templates of external dashboards, keyed by kind, such as `service`. */
   dashboards: Record<string, string>;
 }
 
@@ -24,7 +24,7 @@ const DEFAULTS: AgentSettings = {
   dashboards: {},
 };
 
-/** Reads the settings; what is missing or cannot be read has its default. */
+/** Parses the settings. Uses defaults for missing fields, or for all fields if the content is not valid JSON. */
 export function parseSettings(content: string | null | undefined): AgentSettings {
   try {
     return { ...DEFAULTS, ...(JSON.parse(content ?? "") as Partial<AgentSettings>) };

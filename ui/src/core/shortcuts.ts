@@ -1,11 +1,11 @@
-/** Keyboard shortcuts. Single keys can be turned off, since speech input may trigger them (WCAG 2.1.4). */
+/** A single-key shortcut. Users can disable shortcuts, because speech input may trigger them (WCAG 2.1.4). */
 import { signal } from "@preact/signals";
 import { useEffect, useRef } from "preact/hooks";
 
 interface KeyboardShortcut {
-  /** As in `KeyboardEvent.key`. */
+  /** The `KeyboardEvent.key` value that triggers the shortcut. */
   key: string;
-  /** What it does, for the list behind `?`. */
+  /** Description shown in the help dialog that `?` opens. */
   label: string;
   run: () => void;
 }
@@ -21,7 +21,7 @@ export function turnShortcuts(isOn: boolean): void {
   else localStorage.setItem(STORAGE_KEY, "1");
 }
 
-/** Adds a shortcut while the component is shown. */
+/** Registers a shortcut while the component is mounted. */
 export function useShortcut(key: string, label: string, run: () => void): void {
   const latest = useRef(run);
   latest.current = run;

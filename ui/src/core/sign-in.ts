@@ -1,4 +1,4 @@
-/** Opens the dialog for signing in, from everywhere. `shell/sign-in-dialog.tsx` draws it. */
+/** State of the sign-in dialog, which any component can open. `shell/sign-in-dialog.tsx` renders the dialog. */
 import { signal } from "@preact/signals";
 
 export const isSignInOpen = signal(false);

@@ -1,10 +1,10 @@
-/** Light or dark colours: those of the system, unless the user has chosen the others. */
+/** Selects the light or dark theme. The system preference applies unless the user overrides it. */
 import { signal } from "@preact/signals";
 
 const STORAGE_KEY = "weft-theme";
 type ColorTheme = "light" | "dark";
 
-/** What the user has chosen; `undefined`: as the system. */
+/** The user's override, or `undefined` to follow the system preference. */
 const chosen = signal<ColorTheme | undefined>(undefined);
 
 const systemTheme = (): ColorTheme => (matchMedia("(prefers-color-scheme: dark)").matches ? "dark" : "light");

@@ -4,18 +4,19 @@ import { write, type ApiResult, type RequestOptions } from "./api";
 import type { ApiError } from "./api-error";
 
 export interface PendingWrite<T> {
-  /** Sends the request; the error is kept, too. */
+  /** Sends the request. On failure, the error is returned and also stored in `error`. */
   run: (method: "PUT" | "POST" | "DELETE", path: string, options?: RequestOptions) => Promise<ApiResult<T>>;
   isBusy: boolean;
-  /** Why the last write failed, for `ErrorMessage`. */
+  /** Error of the last write, for display with `ErrorMessage`. */
   error: ApiError | undefined;
   clear: () => void;
 }
 
 /**
- * A write of a form: whether it runs, and why it failed.
+ * Hook that sends a write request and tracks its busy and error state.
  *
- * `const save = useWrite<boolean>(); … if ((await save.run("PUT", path, { body, cas: index })).ok) notify("Saved");`
+ * `const save = useWrite<boolean>(); … if ((await save.run("PUT", path, { body, cas: index })).ok)
+ * notify("Saved");`
  */
 export function useWrite<T>(): PendingWrite<T> {
   const [isBusy, setBusy] = useState(false);

@@ -17,7 +17,7 @@ import type { RefusedRequest } from "./observations";
 import { withWildcardDenials } from "./refusal-reasons";
 import { call, report } from "./test-traffic";
 
-test("each version is a row, and trouble comes first", () => {
+test("each subset gets a row, and refused and failing rows sort first", () => {
   const subset = (Subset: string, Failures: number) => ({
     Subset,
     Requests: 30,
@@ -41,7 +41,7 @@ test("each version is a row, and trouble comes first", () => {
   assert.equal(rows[1]!.perSecond, 0.5);
 });
 
-test("the rates of the versions add up to that of the call, also within the first minute", () => {
+test("subset rates add up to the call's rate, even in the first minute", () => {
   const subset = (Subset: string, Requests: number) => ({
     Subset,
     Requests,
@@ -57,7 +57,7 @@ test("the rates of the versions add up to that of the call, also within the firs
   );
 });
 
-test("the sum of all other calls is last", () => {
+test("aggregate row for all other calls sorts last", () => {
   const rows = callRows(report(call({ Source: "", Destination: "", PerSecond: 900, Failures: 60 }), call({})));
   assert.deepEqual(
     rows.map((row) => row.source),
@@ -65,14 +65,14 @@ test("the sum of all other calls is last", () => {
   );
 });
 
-test("each halving of the rate costs a thread", () => {
+test("line count drops by one each time the rate halves", () => {
   assert.deepEqual(
     [100, 96, 50, 25, 10, 0.01, 0].map((perSecond) => threadCount(perSecond, 100)),
     [5, 5, 4, 3, 1, 1, 0],
   );
 });
 
-test("a call that has stopped stays, with the time and the rank of its earlier requests", () => {
+test("stopped call keeps its row, sorted by its earlier rate", () => {
   const Series = [
     [9, 0, 0],
     [9, 0, 0],
@@ -91,27 +91,27 @@ test("a call that has stopped stays, with the time and the rank of its earlier r
       ["a b", 1, undefined],
     ],
   );
-  // At an earlier time, it had not started.
+  // A call that had not yet started at the selected time is not listed as stopped.
   assert.deepEqual(callRows({ ...report(), FromMillis: -60_000 }, history), []);
 });
 
-test("TCP has no latency, and is idle without new connections", () => {
+test("TCP call has no latency and is idle without new connections", () => {
   const row = totalRow(call({ UsesHTTP: false }));
   assert.deepEqual([row.p95, stoppedWord(row)], [0, "idle"]);
   const pooled = call({ UsesHTTP: false, Requests: 0, FailedConnections: 0, BytesPerSecond: 9 });
   assert.deepEqual(callRows(report(), report(pooled)).map(stoppedWord), ["idle"]);
-  // An older server does not name the protocol.
+  // Older servers do not report the protocol, so the call is treated as HTTP.
   assert.deepEqual([totalRow(call({})).p95, totalRow(call({})).isTcp], [2, false]);
 });
 
-test("4xx stands out when it is the usual response of a service", () => {
+test("call is flagged when most responses from a service are 4xx", () => {
   const rows = [{ ClientErrors: 3 }, { ClientErrors: 60 }, { ClientErrors: 60, Destination: NOT_FORWARDED }, {}].map(
     (more) => totalRow(call(more)),
   );
   assert.deepEqual(rows.map(isMostly4xx), [false, true, false, false]);
 });
 
-test("a few failed handshakes are no outage, and hide no other failure", () => {
+test("occasional failed handshakes are ignored, but other failures still count", () => {
   const fails = (Requests: number, FailedConnections: number, others = 0) =>
     isFailing(totalRow(call({ Source: CLIENTS, Requests, FailedConnections, Failures: FailedConnections + others })));
   assert.deepEqual([fails(120, 20), fails(3, 3), fails(120, 120), fails(120, 5, 6)], [false, false, true, true]);
@@ -147,7 +147,7 @@ test("a few failed handshakes are no outage, and hide no other failure", () => {
   );
 });
 
-test("an explicit deny is intended, and only a missing intention can be allowed", () => {
+test("explicit deny counts as denied, and a default or wildcard deny as allowable", () => {
   const state = (reasons: string[], Rule = "a => b") => {
     const refused = report(
       call({ Refusals: 60, Reasons: Object.fromEntries(reasons.map((reason) => [`intention.${reason}`, 30])) }),

@@ -1,6 +1,6 @@
 /**
- * Calls between services as the overview, the traffic graph and the tables show them: one row for each version that is
- * called.
+ * Metrics of the calls from one service to another, as shown in the overview, the traffic graph and the tables.
+ * Each called version has its own row.
  */
 import { CLIENTS, isService, NOT_FORWARDED } from "./call-names";
 import { failedConnectionsByStep, hasOnlyFailedConnections, strayConnections, strayFailures } from "./gateway-clients";
@@ -8,33 +8,36 @@ import type { StepCounts, TrafficCall, TrafficReport, TrafficSubset } from "./ob
 import { isAllowable, isIntended } from "./refusal-reasons";
 
 export interface CallRow {
-  /** Stable, such as `api payments v2`. */
+  /** Stable identifier of the row, such as `api payments v2`. */
   key: string;
   source: string;
   destination: string;
-  /** Version or subset; empty: there is only one. */
+  /** The called version or subset. Empty if the destination has only one. */
   subset: string;
   perSecond: number;
-  /** Shares of the requests, 0 to 1. */
+  /** Fractions of requests that failed and that were refused, from 0 to 1. */
   failed: number;
   refused: number;
-  /** The share with a status of 400 to 499, without refusals. */
+  /** Fraction of requests with a 4xx status, excluding refusals. */
   clientErrors: number;
-  /** 0: not known, as for TCP. */
+  /** The p95 latency in milliseconds, or 0 if it is unknown, as for TCP. */
   p95: number;
   isTcp: boolean;
-  /** Missing in the row of a version. */
+  /** Throughput of the call. Not set on per-version rows. */
   bytesPerSecond?: number;
   statuses: Readonly<Record<string, number>>;
-  /** Its refusals come from an explicit deny. */
+  /** Whether the refusals are caused by an explicit deny intention. */
   isIntended?: boolean;
-  /** It lacks an intention. */
+  /** Whether the call is refused because no intention names the caller. */
   isAllowable?: boolean;
-  /** Set if the call had requests earlier, and has none in this minute: when they ended, and their mean rate. */
+  /**
+   * Set if the call had requests earlier but has none in this minute. Holds the time of the last requests and their
+   * mean rate.
+   */
   stopped?: { atMillis: number; perSecond: number };
 }
 
-/** A call without requests. */
+/** Returns a row for a call with no requests. */
 export function emptyRow(source: string, destination: string): CallRow {
   return {
     key: callKey(source, destination),
@@ -51,10 +54,13 @@ export function emptyRow(source: string, destination: string): CallRow {
   };
 }
 
-/** Calls between services, and those of outside clients to gateways. */
+/** Returns the calls between services and the calls from outside clients to gateways. */
 export const allCalls = (report: TrafficReport | undefined) => [...(report?.Clients ?? []), ...(report?.Calls ?? [])];
 
-/** Rows of a report, trouble first, then the busiest. Calls that only `history` has from an earlier time are stopped. */
+/**
+ * Returns the rows of a report, sorted by error severity and then by rate. Earlier calls that appear only in
+ * `history` are included as stopped.
+ */
 export function callRows(report: TrafficReport, history?: TrafficReport): CallRow[] {
   const seconds = report.Steps * report.StepSeconds || 1;
   return [
@@ -63,7 +69,7 @@ export function callRows(report: TrafficReport, history?: TrafficReport): CallRo
   ].sort(byTrouble);
 }
 
-/** A call with all its versions together. */
+/** Returns a row that aggregates all versions of a call. */
 export function totalRow(call: TrafficCall): CallRow {
   const requests = Math.max(1, call.Requests, call.Refusals);
   return {
@@ -74,7 +80,7 @@ export function totalRow(call: TrafficCall): CallRow {
     clientErrors:
       (call.ClientErrors ?? 0) / Math.max(1, requests - strayConnections(call.FailedConnections ?? 0, call.Requests)),
     p95: call.UsesHTTP === false ? 0 : call.P95Millis,
-    // The protocol of a connection that fails at once is not known.
+    // If every connection failed before its first request, the protocol is unknown.
     isTcp: call.UsesHTTP === false && !hasOnlyFailedConnections(call),
     statuses: call.Statuses ?? {},
     isIntended: isIntended(call),
@@ -85,7 +91,7 @@ export function totalRow(call: TrafficCall): CallRow {
 function rowsOf(call: TrafficCall, seconds: number): CallRow[] {
   const total = totalRow(call);
   if (call.Subsets.length === 0) return [{ ...total, bytesPerSecond: call.BytesPerSecond }];
-  // The agent's rate is about the time in which it has counted, which is shorter than the window.
+  // Derive the measurement period from the reported rate, because the period can be shorter than the window.
   const countedSeconds = call.Requests > 0 && call.PerSecond > 0 ? call.Requests / call.PerSecond : seconds;
   const ofSubset = (subset: TrafficSubset): CallRow => ({
     ...total,
@@ -112,15 +118,22 @@ function stoppedRows(report: TrafficReport, history: TrafficReport): CallRow[] {
       .map(([requests]) => requests > 0)
       .lastIndexOf(true);
     const stopped = { atMillis: history.FromMillis + (last + 1) * stepMillis, perSecond: call.PerSecond };
-    // A connection that is older than the history has bytes, but no requests.
+    // Omit calls that started after this minute. Keep long-lived connections, which have bytes but no requests in
+    // the history.
     return last < 0 && call.Requests > 0 ? [] : [{ ...row, isTcp: totalRow(call).isTcp, stopped }];
   });
 }
 
-/** Only new TCP connections are counted, so such a call may still have open ones. */
+/**
+ * Returns the label for a stopped call. TCP calls are "idle", because only new connections are counted and existing
+ * ones may still be open.
+ */
 export const stoppedWord = (row: CallRow) => (row.isTcp ? "idle" : "stopped");
 
-/** The rate by which calls are ranked. A busy call that has stopped must not fall off the end of a list. */
+/**
+ * Returns the rate used for sorting. A stopped call uses its earlier rate, so that a formerly busy call stays
+ * visible in truncated lists.
+ */
 export const rankedRate = (row: CallRow) => (row.stopped ?? row).perSecond;
 
 export function callKey(source: string, destination: string, subset = ""): string {
@@ -128,15 +141,18 @@ export function callKey(source: string, destination: string, subset = ""): strin
 }
 
 export const hasRefusals = (row: CallRow) => row.refused > 0.005;
-/** Refused by an explicit deny, which is no trouble. */
+/** Returns whether the call is refused by an explicit deny, which is not treated as a problem. */
 export const isDenied = (row: CallRow) => hasRefusals(row) && row.isIntended;
-/** Refused for any other reason. */
+/** Returns whether the call is refused for a reason other than an explicit deny. */
 export const isRefused = (row: CallRow) => hasRefusals(row) && !row.isIntended;
 
-/** Some 4xx responses are normal, and so are any number of them among the requests that match no route. */
+/**
+ * Returns whether at least half of the responses are 4xx. Requests that match no route are exempt, because 4xx is
+ * expected for them.
+ */
 export const isMostly4xx = (row: CallRow) => row.clientErrors >= 0.5 && row.destination !== NOT_FORWARDED;
 
-/** Below 1 %, failures are normal. */
+/** Returns whether at least 1 % of the requests fail. Lower failure rates are considered normal. */
 export const isFailing = (row: CallRow) => row.failed >= 0.01;
 
 const trouble = (row: CallRow) => (isRefused(row) ? 3 : isFailing(row) ? 2 : isMostly4xx(row) ? 1 : 0);
@@ -148,7 +164,10 @@ function byTrouble(a: CallRow, b: CallRow): number {
   );
 }
 
-/** Series of all steps by the keys of the rows. Steps have no reasons, so those of the `latest` minute tell whether refusals are intended. */
+/**
+ * Returns the time series of each row, by row key. Steps carry no reasons, so the totals of `report` and `latest`
+ * determine whether refusals count as explicit denials.
+ */
 export function seriesByCall(report: TrafficReport, latest?: TrafficReport): Map<string, readonly StepCounts[]> {
   const series = new Map<string, readonly StepCounts[]>();
   const denied = new Set(
@@ -182,7 +201,7 @@ function withoutStrayFailures(call: TrafficCall, report: TrafficReport): readonl
   ]);
 }
 
-/** Requests, failures and refusals of several calls together. */
+/** Sums the requests, failures and refusals of several series, step by step. */
 export function sumOfSeries(all: readonly (readonly StepCounts[])[]): StepCounts[] {
   const sums: StepCounts[] = [];
   for (const series of all) {
@@ -194,7 +213,10 @@ export function sumOfSeries(all: readonly (readonly StepCounts[])[]): StepCounts
   return sums;
 }
 
-/** Number of threads of a call, 1 to 5: one less for each halving of the busiest rate. */
+/**
+ * Returns the number of parallel lines ("threads") drawn for a call. The busiest call gets 5, and each halving of
+ * the rate removes one, down to 1. A call without traffic gets 0.
+ */
 export function threadCount(perSecond: number, busiest: number): number {
   if (perSecond <= 0) return 0;
   return Math.max(1, 5 - Math.ceil(Math.log2(busiest / perSecond) - 0.1));

@@ -1,4 +1,4 @@
-/** Answers of Consul's endpoints that several screens use. */
+/** Response types of the Consul endpoints that several screens use. */
 
 /** `GET /v1/internal/ui/services` */
 export interface ServiceSummary {
@@ -76,21 +76,21 @@ export interface ServerState {
   LastIndex: number;
   /** `leader`, `voter` or `non-voter`. */
   Status: string;
-  /** Missing until the leader has judged the server. */
+  /** Absent until the leader has evaluated the server's health. */
   StableSince?: string;
 }
 
 /** `GET /v1/operator/autopilot/state` */
 export interface AutopilotState {
   Healthy: boolean;
-  /** Number of servers that may fail before the cluster stops. */
+  /** Number of servers that can fail without the cluster losing quorum. */
   FailureTolerance: number;
   Leader: string;
   Voters: readonly string[];
   Servers: Readonly<Record<string, ServerState>>;
 }
 
-/** The worst status of the checks. */
+/** Returns the most severe of the given check statuses. */
 export function worstStatus(statuses: readonly string[]): string {
   return ["critical", "warning"].find((status) => statuses.includes(status)) ?? "passing";
 }
@@ -99,5 +99,5 @@ export function serviceStatus(service: ServiceSummary): string {
   return service.ChecksCritical > 0 ? "critical" : service.ChecksWarning > 0 ? "warning" : "passing";
 }
 
-/** `api-gateway` becomes `API gateway`. */
+/** Returns the display name of a service kind, such as `API gateway` for `api-gateway`. */
 export const kindTitle = (kind: string) => kind.replace("-", " ").replace(/^api/, "API");

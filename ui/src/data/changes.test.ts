@@ -30,7 +30,7 @@ const running = {
   StartedAt: "1",
 };
 
-test("a canary has a sentence for each step, and none for its bookkeeping", () => {
+test("canary steps are summarized and bookkeeping updates are omitted", () => {
   const after = (more: object) => summaries({ Before: running, After: { ...running, ...more } });
   assert.deepEqual(summaries({ After: running }), ["the canary of shop has started: v2 gets 5 %"]);
   assert.deepEqual(after({ CountedUntil: 119_902_793, Pending: true, Since: "2" }), []);
@@ -42,7 +42,7 @@ test("a canary has a sentence for each step, and none for its bookkeeping", () =
   assert.deepEqual(summaries({ Before: running }), ["the canary of shop was deleted"]);
 });
 
-test("lists of fields become words, and sentences stay", () => {
+test("field lists are reworded and other summaries are unchanged", () => {
   for (const [Summary, expected] of [
     [
       "node n1 was changed: Meta changed; TaggedAddresses changed",

@@ -1,8 +1,11 @@
-/** Changes of the catalog in words. The agent words most of them; where it only lists fields, these sentences replace that. */
+/**
+ * Human-readable summaries of catalog changes. The agent provides most summaries. This module rewrites those that
+ * only list field names.
+ */
 import { names, tokenTitle } from "../core/format";
 import type { CatalogChange } from "./observations";
 
-/** The fields of the config entry `canary` that mean something to people. */
+/** The fields of a `canary` config entry that are relevant to users. */
 interface CanaryEntry {
   Name: string;
   Target: { Service?: string; ServiceSubset?: string };
@@ -16,7 +19,7 @@ interface CanaryEntry {
 
 export const isOfCanary = ({ Kind, Name }: CatalogChange) => Kind === "config-entry" && Name.startsWith("canary/");
 
-/** The changes that are worth listing, each with a sentence. */
+/** Returns the changes with readable summaries, omitting bookkeeping updates of canaries. */
 export function wordedChanges(changes: readonly CatalogChange[]): CatalogChange[] {
   return changes.flatMap((change) => {
     const Summary = isOfCanary(change)
@@ -26,7 +29,7 @@ export function wordedChanges(changes: readonly CatalogChange[]): CatalogChange[
   });
 }
 
-/** `undefined`: the leader has only noted its progress. */
+/** Summarizes a canary change. Returns `undefined` if the leader only updated its internal bookkeeping. */
 function canaryText(before: CanaryEntry | null, after: CanaryEntry | null): string | undefined {
   if (!after) return before ? `the canary of ${before.Name} was deleted` : undefined;
   const { Name, Target, State, Step, Steps, Share, Message = "" } = after;
@@ -46,11 +49,17 @@ function canaryText(before: CanaryEntry | null, after: CanaryEntry | null): stri
   return `${canary} ${texts[State] ?? `is ${State}`}`;
 }
 
-/** One field in the agent's list: `Meta changed`, `Port changed from 80 to 8080`, or from older servers `Port is 8080, before 80`. */
+/**
+ * Matches one field in the agent's summary: `Meta changed`, `Port changed from 80 to 8080`, or `Port is 8080,
+ * before 80` from older servers.
+ */
 const FIELD = /^([A-Z][A-Za-z0-9]*) (?:changed(?: from (.*) to (.*))?|is (.*), before (.*))$/;
 const UNSET = ["not set", "empty"];
 
-/** `node n1 was changed: Meta changed; Port is not set, before 80` becomes `node n1: the metadata changed; the port 80 was removed`. */
+/**
+ * Rewrites a list of fields as plain English. For example, `node n1 was changed: Meta changed; Port is not set,
+ * before 80` becomes `node n1: the metadata changed; the port 80 was removed`.
+ */
 function withoutFieldNames(summary: string): string {
   const [, subject, list] = /^(.+?)(?: was changed)?: (.+)$/.exec(summary) ?? [];
   const parts = list?.split("; ") ?? [];
@@ -70,7 +79,7 @@ function withoutFieldNames(summary: string): string {
   return `${subject ?? ""}: ${[...(changed.length > 0 ? [`${names(changed)} changed`] : []), ...others].join("; ")}`;
 }
 
-/** `TaggedAddresses` becomes `tagged addresses`. Abbreviations such as `TLS` stay. */
+/** Converts a field name such as `TaggedAddresses` to `tagged addresses`. Acronyms such as `TLS` keep their case. */
 function fieldInWords(field: string): string {
   const words = field.match(/[A-Z][a-z0-9]+|[A-Z0-9]+(?![a-z])/g) ?? [field];
   return words.map((word) => (word === "Meta" ? "metadata" : /[a-z]/.test(word) ? word.toLowerCase() : word)).join(" ");

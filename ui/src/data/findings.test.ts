@@ -20,7 +20,7 @@ const state = (more: Partial<DiagnosticReport> = {}): ReportState => ({
   staleSince: 0,
 });
 
-test("all is well only with a complete report without findings", () => {
+test("title is 'All is well' only for a complete report without findings", () => {
   assert.equal(verdictTitle(state()), "All is well");
   assert.equal(verdictTitle({ ...state(), data: undefined }), "Overview");
   assert.equal(verdictTitle(state({ Findings: [finding()] })), "1 problem needs attention");
@@ -42,7 +42,7 @@ test("all is well only with a complete report without findings", () => {
   }
 });
 
-test("the same words from several nodes are one finding, no other one is lost, and failures come first", () => {
+test("identical findings from several nodes are merged, and critical ones sort first", () => {
   const groups = groupFindings([
     finding({ Node: "n1" }),
     finding({ Node: "n2" }),
@@ -55,7 +55,7 @@ test("the same words from several nodes are one finding, no other one is lost, a
   assert.equal(new Set(groups.map(({ key }) => key)).size, 2);
 });
 
-test("a call has its own findings and those of the called service", () => {
+test("call matches its own findings and those of its destination service", () => {
   const subjects = [
     ["call", "db", "web"],
     ["call", "db", "api"],
@@ -73,7 +73,7 @@ test("a call has its own findings and those of the called service", () => {
   assert.deepEqual(groups.map(subjectTitle), ["web → db", "api → db", "db", "db", "http-route db"]);
 });
 
-test("consequences stand under their cause, and the title counts causes", () => {
+test("consequences are nested under their cause, and the title counts only causes", () => {
   const Findings = [
     finding({ Node: "n1", CausedBy: null }),
     finding({ ID: "a", CausedBy: 0 }),
@@ -88,6 +88,6 @@ test("consequences stand under their cause, and the title counts causes", () => 
   assert.equal(verdictTitle(state({ Findings })), "2 problems need attention");
 });
 
-test("a finding whose cause is not in the report stands alone", () => {
+test("finding with an invalid cause index is listed at the top level", () => {
   assert.equal(groupFindings([finding({ ID: "a", CausedBy: 0 }), finding({ ID: "b", CausedBy: 7 })]).length, 2);
 });

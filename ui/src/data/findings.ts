@@ -1,31 +1,32 @@
 /**
- * The agents' findings, as all screens show them.
+ * Groups the agents' diagnostic findings for display, and describes the gaps in a report.
  *
- * Nothing here judges the cluster: it groups what the agents report, and says what their report does not cover.
+ * This module does not evaluate the health of the cluster.
  */
 import type { ApiError } from "../core/api-error";
 import { count, names } from "../core/format";
 import { callTitle } from "./call-names";
 import type { DiagnosticFinding, DiagnosticReport } from "./observations";
 
-/** A finding, with all nodes that report it in the same words. */
+/** A finding merged across all nodes that report identical text. */
 export interface GroupedFinding extends Omit<DiagnosticFinding, "Node" | "CausedBy"> {
-  /** Stable while the problem lasts, also if figures in its text change. */
+  /** Identifier that stays stable while the problem lasts, even if numbers in its text change. */
   key: string;
-  /** Empty: it concerns the whole cluster or mesh. */
+  /** The reporting nodes. Empty if the finding concerns the whole cluster or mesh. */
   nodes: string[];
-  /** The findings whose root cause this one is. */
+  /** The findings that this finding causes. */
   consequences: GroupedFinding[];
 }
 
-/** The causes, each with its consequences, the most important one first. */
+/** Groups findings under their root causes. Returns the causes, most important first. */
 export function groupFindings(findings: readonly DiagnosticFinding[]): GroupedFinding[] {
   const causes: GroupedFinding[] = [];
   const groups = new Map<string, GroupedFinding>();
   const keys = new Map<string, number>();
   const rootByPosition: GroupedFinding[] = [];
   for (const { Node, CausedBy, ...finding } of findings) {
-    // A cause precedes its consequences. With any other position, the finding stands alone and is not lost.
+    // A cause always precedes its consequences. If the index is invalid, list the finding at the top level
+    // instead of dropping it.
     const cause = rootByPosition[CausedBy ?? -1];
     const { Kind = "", Name = "", Source = "" } = finding.Subject ?? {};
     const subject = [finding.ID, Kind, Name, Source].join(" ");
@@ -48,17 +49,17 @@ export function groupFindings(findings: readonly DiagnosticFinding[]): GroupedFi
     : causes.sort((a, b) => Number(b.Status === "critical") - Number(a.Status === "critical"));
 }
 
-/** The nodes that report a finding, without the one that it is about. */
+/** Returns the nodes that report a finding, excluding the node that is its subject. */
 export const reporters = ({ nodes, Subject }: GroupedFinding) => nodes.filter((node) => node !== Subject?.Name);
 
-/** What a finding is about, in a few words. */
+/** Returns a short title for the subject of a finding. */
 export function subjectTitle({ Subject, Group }: GroupedFinding): string {
   if (!Subject?.Kind) return Group;
   if (Subject.Kind === "call") return callTitle(Subject.Source, Subject.Name);
   return Subject.Kind === "entry" ? Subject.Name.replace("/", " ") : Subject.Name;
 }
 
-/** Whether a finding is about this call, or about the service that it goes to. */
+/** Returns whether a finding is about the given call or its destination service. */
 export function concernsCall({ Subject }: GroupedFinding, source: string, destination: string): boolean {
   return (
     Subject?.Name === destination &&
@@ -66,21 +67,24 @@ export function concernsCall({ Subject }: GroupedFinding, source: string, destin
   );
 }
 
-/** The last report, and how the last attempt to read it went. */
+/** The most recent report and the outcome of the last attempt to read it. */
 export interface ReportState {
   data: DiagnosticReport | undefined;
   error: ApiError | undefined;
   staleSince: number;
 }
 
-/** What the report does not cover, as sentences. Only without any of them does the lack of findings mean something. */
+/**
+ * Returns one sentence for each gap in the report. An empty list of findings means that the cluster is healthy only
+ * if there are no gaps.
+ */
 export function blindSpots({ data, error, staleSince }: ReportState): string[] {
   if (error) return [`The findings cannot be read now: ${error.text.replace(/\.$/, "")}.`];
   if (!data) return [];
   const { Expected = 0, Reported = 0 } = data.Nodes ?? {};
   const [missing, pending] = [data.Nodes?.Missing ?? [], data.Nodes?.Pending ?? []];
   const servers = (data.Unreachable ?? []).map(({ Server }) => Server);
-  // The token may not read the names of all nodes.
+  // Count the missing nodes whose names the token may not read.
   const unnamed = Expected - Reported - missing.length;
   return [
     staleSince > 0 && "The cluster has no leader, so the findings may be out of date.",
@@ -94,7 +98,7 @@ export function blindSpots({ data, error, staleSince }: ReportState): string[] {
 
 export const ALL_IS_WELL = "All is well";
 
-/** The heading of the overview. It counts causes, and claims no more than the agents have reported. */
+/** Returns the heading of the overview. It counts root causes, and is "All is well" only if the report is complete. */
 export function verdictTitle(state: ReportState): string {
   const findings = groupFindings(state.data?.Findings ?? []).length;
   if (findings > 0) return findings === 1 ? "1 problem needs attention" : `${findings} problems need attention`;

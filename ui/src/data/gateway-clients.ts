@@ -1,11 +1,17 @@
-/** Failed connections of a gateway's clients. Port scanners cause some at every public address, which is no outage. */
+/**
+ * Filters out background connection failures at gateways. Port scanners cause such failures on every public
+ * address, and they do not indicate an outage.
+ */
 import { NOT_FORWARDED } from "./call-names";
 import type { TrafficCall, TrafficReport } from "./observations";
 
-/** Fewer failed connections are never shown as failures, even at a gateway without other traffic. */
+/** Minimum number of failed connections that is shown as a failure, even at a gateway with no other traffic. */
 const FAILED_CONNECTIONS_MIN = 10;
 
-/** The number of failed connections to leave out of the failures: all of them, unless they are many and at least half of the traffic. */
+/**
+ * Returns the number of failed connections to ignore as noise. All are ignored unless they reach the minimum and
+ * make up at least half of the traffic.
+ */
 export function strayConnections(failed: number, requests: number): number {
   return failed >= FAILED_CONNECTIONS_MIN && failed * 2 >= requests ? 0 : failed;
 }
@@ -13,15 +19,18 @@ export function strayConnections(failed: number, requests: number): number {
 export const hasOnlyFailedConnections = (call: TrafficCall) =>
   call.Requests > 0 && call.FailedConnections === call.Requests;
 
-/** The failures of a call that stray clients have caused. */
+/** Returns the number of a call's failures to ignore as noise, such as those from port scanners. */
 export function strayFailures(call: TrafficCall): number {
-  // Older agents count the 404 of a request without a route as a failure.
+  // Older agents count the 404 response to a request that matches no route as a failure.
   if (call.Destination === NOT_FORWARDED && !call.UsesHTTP)
     return Math.min(call.Failures, call.Reasons["gateway.no_route"] ?? 0);
   return strayConnections(call.FailedConnections ?? 0, call.Requests);
 }
 
-/** A gateway's failed connections in each step: the failures of its clients, without those of its own calls. */
+/**
+ * Returns a gateway's failed connections per step, computed as the failures of its clients minus the failures of
+ * its upstream calls.
+ */
 export function failedConnectionsByStep(report: TrafficReport, gateway: string): number[] {
   const clients = report.Clients?.find(({ Destination }) => Destination === gateway);
   if (!clients?.FailedConnections) return [];

@@ -1,19 +1,28 @@
-/** Answers of `/v1/internal/ui/*` with observations of the agents. Times are Unix milliseconds. */
+/**
+ * Response types of the `/v1/internal/ui/*` endpoints that report data collected from agents. Times are in Unix
+ * milliseconds.
+ */
 import type { ReportCoverage } from "../components/loaded-data";
 
-/** Counts within one step. The API has no `denials`: `seriesByCall` moves intended refusals there. */
+/**
+ * Counts for one time step. The API does not send `denials`. `seriesByCall` moves refusals caused by an explicit
+ * deny into that field.
+ */
 export type StepCounts = readonly [requests: number, failures: number, refusals: number, denials?: number];
 
-/** HTTP responses. Older servers send neither field. */
+/** Counts of HTTP responses. Older servers send neither field. */
 export interface ResponseCounts {
-  /** By status code. */
+  /** Number of responses for each status code. */
   Statuses?: Readonly<Record<string, number>>;
-  /** Those with a status of 400 to 499, without refusals. */
+  /** Number of 4xx responses, excluding refusals. */
   ClientErrors?: number;
 }
 
 export interface TrafficCall extends ResponseCounts {
-  /** Empty in the row that sums up all other calls; `hidden` if the token may not read it. */
+  /**
+   * The calling service. It is empty in the aggregate row for all other calls, and `hidden` if the token may not
+   * read the service.
+   */
   Source: string;
   Destination: string;
   Requests: number;
@@ -23,20 +32,23 @@ export interface TrafficCall extends ResponseCounts {
   P50Millis: number;
   P95Millis: number;
   P99Millis: number;
-  /** Without HTTP, connections count as requests. Older servers do not send it. */
+  /** Whether the call uses HTTP. If not, each connection counts as one request. Older servers omit this field. */
   UsesHTTP?: boolean;
-  /** Connections of a gateway's clients that failed before a request. `Requests` and `Failures` include them. */
+  /**
+   * Number of client connections to a gateway that failed before sending a request. `Requests` and `Failures`
+   * include them.
+   */
   FailedConnections?: number;
   Retries: number;
   BytesPerSecond: number;
   /** Number of failures and refusals by reason id. */
   Reasons: Readonly<Record<string, number>>;
-  /** Not from the API: `withWildcardDenials` sets it. */
+  /** Whether a wildcard intention denies the call. This is set by `withWildcardDenials`, not by the API. */
   isDeniedByWildcard?: boolean;
   SinceMillis: number;
   /** One entry per step, oldest first. */
   Series: readonly StepCounts[];
-  /** The called instances' view by version; empty if there is only one. */
+  /** Per-version metrics, as measured at the called instances. Empty if there is only one version. */
   Subsets: readonly TrafficSubset[];
 }
 
@@ -56,9 +68,9 @@ export interface TrafficReport extends ReportCoverage {
   StepSeconds: number;
   Steps: number;
   Calls: readonly TrafficCall[];
-  /** What each gateway receives from outside the mesh. Older servers do not send it. */
+  /** Traffic that each gateway receives from outside the mesh. Older servers omit this field. */
   Clients?: readonly TrafficCall[];
-  /** With `service`: what that service receives in each step. Older servers do not send it. */
+  /** Inbound traffic per step of the service named in the `service` parameter. Older servers omit this field. */
   Received?: readonly ReceivedStep[];
 }
 
@@ -68,7 +80,7 @@ export interface ReceivedStep {
   Refusals: number;
   ClientErrors?: number;
   FailedConnections?: number;
-  /** `null` without HTTP requests. */
+  /** Latency percentiles, which are `null` if the step has no HTTP requests. */
   P50Millis?: number | null;
   P95Millis?: number | null;
   P99Millis?: number | null;
@@ -89,13 +101,16 @@ export interface ObservedProxy {
   WantedIndex: number;
   AppliedIndex: number;
   SettledIndex: number;
-  /** 0: it has the latest configuration. */
+  /** How long the proxy's configuration has been out of date, or 0 if it is current. */
   BehindMillis: number;
   IntentionsKnown: boolean;
   LeafSerial: string;
-  /** 0: it has no certificate yet. Mesh gateways need none, so theirs is missing. */
+  /**
+   * Expiry time of the leaf certificate, or 0 if the proxy has none yet. Absent for mesh gateways, which need no
+   * certificate.
+   */
   LeafExpiresMillis?: number;
-  /** What a gateway's listeners serve. `Source` is such as `inline-certificate shop`. */
+  /** Certificates that a gateway's listeners serve. `Source` names the origin, such as `inline-certificate shop`. */
   Certificates?: readonly { Source: string; ExpiresMillis: number }[] | null;
   Version: string;
   UptimeSeconds: number;
@@ -103,7 +118,7 @@ export interface ObservedProxy {
   Problems: readonly ObservedProblem[];
 }
 
-/** When each certificate of a proxy expires. */
+/** Returns the expiry times of all certificates of a proxy. */
 export function expiriesOf({ LeafExpiresMillis = 0, Certificates }: ObservedProxy): number[] {
   return [LeafExpiresMillis, ...(Certificates ?? []).map(({ ExpiresMillis }) => ExpiresMillis)].filter(
     (millis) => millis > 0,
@@ -127,9 +142,12 @@ export interface RefusedRequest {
   Status: number;
   Reason: string;
   Detail: string;
-  /** Why it was refused or failed, in one sentence. */
+  /** One sentence that explains why the request was refused or failed. */
   Cause?: string;
-  /** How far it got: `connected`, `sent`, `first_byte` or `last_byte`; empty: not as far as a connection. */
+  /**
+   * The last stage that the request reached: `connected`, `sent`, `first_byte` or `last_byte`. Empty if no
+   * connection was established.
+   */
   Progress?: string;
   TookMicros: number;
   RequestID: string;
@@ -148,26 +166,32 @@ export interface RefusalReport extends ReportCoverage {
 }
 
 export interface DiagnosticFinding {
-  /** Empty: it concerns the whole cluster or mesh. */
+  /** The reporting node. Empty if the finding concerns the whole cluster or mesh. */
   Node: string;
   ID: string;
   Group: string;
   /** `critical` or `warning`. */
   Status: string;
-  /** What is so, with its cause. */
+  /** Describes the problem and its cause. */
   Detail: string;
-  /** The remedy for this cause. */
+  /** Suggested fix. */
   Hint: string;
-  /** `Kind`: `call` (`Source` calls `Name`), `service`, `node`, `entry` (`Name` is `kind/name`), or empty. */
+  /**
+   * The object that the finding is about. `Kind` is `call` (`Source` calls `Name`), `service`, `node`, `entry`
+   * (`Name` is `kind/name`), or empty.
+   */
   Subject?: { Kind: string; Name: string; Source: string } | null;
-  /** Position of the root cause in `Findings`; `null`: it is a cause itself. Older servers do not send it. */
+  /**
+   * Index of the root cause in `Findings`, or `null` if this finding is a root cause. Older servers omit this
+   * field.
+   */
   CausedBy?: number | null;
 }
 
 /** `GET /v1/internal/ui/diagnostics` */
 export interface DiagnosticReport extends ReportCoverage {
   Findings: readonly DiagnosticFinding[];
-  /** The token may read all findings with their details. */
+  /** Whether the token may read all findings and their details. */
   Complete?: boolean;
 }
 
@@ -176,7 +200,7 @@ export interface CatalogChange {
   AtMillis: number;
   /** `config-entry`, `service`, `check`, `node`, `leader`, `acl` or `ca`. */
   Kind: string;
-  /** Of a config entry: `kind/name`. */
+  /** Name of the changed object. For a config entry, this is `kind/name`. */
   Name: string;
   Node: string;
   AccessorID: string;

@@ -1,12 +1,15 @@
 import { covers, keyIn, splitKey } from "../core/service-name";
 
-/** A service in reports about calls. Those of a peered cluster are named `SERVICE.PEER.peer` there. */
+/**
+ * Splits a name from a traffic report into service and peer. Reports name the services of a peered cluster
+ * `SERVICE.PEER.peer`.
+ */
 export function splitPeerName(name: string): { service: string; peer: string } {
   const [, service = name, peer = ""] = /^(.+)\.([^.]+)\.peer$/.exec(name) ?? [];
   return { service, peer };
 }
 
-/** Whether an intention's source is this caller. Also `*` stands only for the services of one cluster. */
+/** Returns whether an intention's source matches the caller. A `*` source matches only the services of one cluster. */
 export function isSourceOf(
   { SourceName, SourcePeer = "" }: { SourceName: string; SourcePeer?: string },
   caller: string,
@@ -24,8 +27,9 @@ interface MatchedIntention {
 }
 
 /**
- * The intention that decides about a call. `rows`: by precedence. One that restricts all callers of its own namespace also denies
- * those of others, unless its entry has a source for them.
+ * Returns the intention that applies to a call. `rows` must be sorted by precedence. An intention that restricts
+ * all callers in its own namespace also denies callers from other namespaces, unless the same entry has a source
+ * that matches them.
  */
 export function firstMatch<Row extends MatchedIntention>(
   rows: readonly Row[],

@@ -1,7 +1,7 @@
-/** Writes that wait until the proxies use them: `?wait-for-proxies=10s`. */
+/** Support for writes with `?wait-for-proxies=10s`, which wait until the proxies have applied the change. */
 import { count, duration, names } from "../core/format";
 
-/** Answer of such a write; `Result` is the usual answer. */
+/** Response to a write with `wait-for-proxies`. `Result` holds the endpoint's normal response. */
 export interface SettledWrite<T> {
   Result: T;
   Index: number;
@@ -13,7 +13,7 @@ export interface SettledWrite<T> {
   };
 }
 
-/** What became of the write, such as "Applied to 6 of 6 proxies in 0.4 s." */
+/** Describes the outcome of the write, such as "Applied to 6 of 6 proxies in 0.4 s." */
 export function settledText({ AfterMillis, Proxies }: SettledWrite<unknown>): string {
   if (Proxies.Concerned === 0) return "No proxies are affected.";
   const behind = Proxies.Behind ?? [];

@@ -7,7 +7,7 @@ import type { DiagnosticReport } from "./observations";
 
 const PENDING_MILLIS = 1_000;
 
-/** What the checks of all agents find. `findings` are the causes, each with its consequences. */
+/** Loads the diagnostics of all agents. `findings` lists the root causes, each with its consequences. */
 export function useFindings(): { report: Resource<DiagnosticReport>; findings: GroupedFinding[] } {
   const report = useResource<DiagnosticReport>("/v1/internal/ui/diagnostics", ["diagnostics", "leader"], {
     atMostEveryMillis: 3_000,
@@ -21,7 +21,7 @@ export function useFindings(): { report: Resource<DiagnosticReport>; findings: G
   return { report, findings: useMemo(() => groupFindings(data?.Findings ?? []), [data]) };
 }
 
-/** The page of what a finding is about. */
+/** Returns the URL of the page for the subject of a finding. */
 export function subjectHref({ Subject }: GroupedFinding): string | undefined {
   const { Kind = "", Name = "", Source = "" } = Subject ?? {};
   if (Kind === "call") return link`traffic?source=${Source}&destination=${Name}`;

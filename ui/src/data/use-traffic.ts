@@ -11,26 +11,29 @@ import type { ChangeReport, RefusalReport, StepCounts, TrafficReport } from "./o
 import { DENY, withWildcardDenials } from "./refusal-reasons";
 
 export interface ObservedTraffic {
-  /** One minute up to the chosen moment. */
+  /** Report for the minute that ends at the selected time. */
   minute: Resource<TrafficReport>;
-  /** 15 minutes up to now. */
+  /** Report for the last 15 minutes. */
   history: TrafficReport | undefined;
   rows: CallRow[];
-  /** 15 minutes up to now, by the keys of the rows. */
+  /** Time series for the last 15 minutes, by row key. */
   series: ReadonlyMap<string, readonly StepCounts[]>;
   window: TimeWindow;
   stepMillis: number;
-  /** The first answers are there, or have failed. */
+  /** Whether the initial requests have completed or failed. */
   isSettled: boolean;
-  /** Chooses a moment; `undefined`: now. The address keeps it as `?at=`. */
+  /** Selects a time, or the current time if `undefined`. The selection is stored in the URL as `?at=`. */
   choose: (millis: number | undefined) => void;
 }
 
 const WINDOW_MILLIS = 900_000;
-/** Kinds of changes that can explain a change of the traffic. A service's own registrations are marked on its page, too. */
+/**
+ * Kinds of changes that are marked on the timeline because they can affect traffic. A service's page also marks
+ * that service's registrations.
+ */
 const MARKED_KINDS = new Set(["config-entry", "leader"]);
 
-/** Reads a traffic report, and the rules behind its denials if it has any. */
+/** Loads a traffic report. If it has denials, also loads the refused requests to identify wildcard rules. */
 export function useTrafficReport(...request: Parameters<typeof useResource>): Resource<TrafficReport> {
   const report = useResource<TrafficReport>(...request);
   const hasDenials = report.data?.Calls.some(({ Reasons }) => DENY in Reasons);
@@ -48,7 +51,7 @@ export function useTrafficReport(...request: Parameters<typeof useResource>): Re
   };
 }
 
-/** Traffic of all services, or of one: what the graph, the table of calls and their time axis need. */
+/** Loads the data for the traffic graph, the call table and their time axis, for one service or for all. */
 export function useTraffic(service = ""): ObservedTraffic {
   const [at, setAt] = useParameter("at");
   const until = Number(at) > 0 ? Number(at) : undefined;

@@ -1,4 +1,4 @@
-/** The texts within a box of the graph, and the size that they need. */
+/** Lays out the texts inside a graph box and computes the size of the box. */
 import { latency, percent, rate } from "../core/format";
 import type { GraphBox, GraphVersion } from "./model";
 import { BOLD_FONT, FIGURE_FONT, fittedText, NAME_FONT, textWidth, type GraphFont } from "./text-width";
@@ -7,16 +7,16 @@ export const HEAD_HEIGHT = 34;
 export const VERSION_HEIGHT = 27;
 export const NAME_BOX = { height: 27, least: 84, width: 134, padding: 10 };
 const CARD = { height: 54, least: 132, titleMax: 232, padding: 13 };
-/** More instances are a number instead of bars. */
+/** Maximum number of instances drawn as bars. Larger counts are shown as a number. */
 export const BARS_MAX = 6;
 export const BAR_STEP = 7;
-/** Space between two texts of a line. */
+/** Horizontal space between two texts on the same line. */
 const GAP = 8;
 const VERSION_NAME_MAX = 80;
-/** Cards grow in steps, so that they do not move with each figure. */
+/** Card widths are rounded up to this step, so that the layout does not shift whenever a metric changes. */
 const WIDTH_STEP = 24;
 
-/** A text, relative to its box. `y` is its baseline. */
+/** A text positioned relative to its box. `y` is the baseline. */
 export interface BoxText {
   text: string;
   x: number;
@@ -58,7 +58,10 @@ export function boxSize(box: GraphBox, isDetailed: boolean): { width: number; he
   };
 }
 
-/** All texts of a box of at least the width of `boxSize`. Long names are cut. */
+/**
+ * Returns the positioned texts of a box, truncating long names. The box must be at least as wide as `boxSize`
+ * requires.
+ */
 export function boxTexts(box: GraphBox & { width: number }, isDetailed: boolean): BoxText[] {
   const [padding, y] = isDetailed ? [CARD.padding, 22] : [NAME_BOX.padding, 18];
   const right = box.width - padding;
@@ -76,7 +79,10 @@ export function boxTexts(box: GraphBox & { width: number }, isDetailed: boolean)
   return [...head, ...rows.map((text) => (text.kind === "alert" ? endingAt(right, text) : text))];
 }
 
-/** The number of a group's services, or of instances that are too many for bars. */
+/**
+ * Returns the text in the top right corner: the number of services in a group, or the instance count if it exceeds
+ * `BARS_MAX`.
+ */
 function cornerText({ services, instances, critical }: GraphBox, isDetailed: boolean): BoxText | undefined {
   if (services > 1) return measured(String(services), "figure", 0, 0);
   if (!isDetailed || instances <= BARS_MAX) return undefined;

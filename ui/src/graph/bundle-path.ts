@@ -1,11 +1,11 @@
-/** Paths of bundles: parallel threads from box to box, through the layers between them. */
+/** SVG paths for the edges of the graph. An edge is drawn as a "bundle" of parallel lines, called "threads". */
 import type { Waypoint } from "./layout";
 
-/** Distance between the threads of a bundle. */
+/** Distance between the parallel lines of a bundle. */
 export const THREAD_GAP = 2.9;
 
 export interface BundleEnds {
-  /** Right side of the left box, and left side of the right one. */
+  /** A bundle runs from the right side of the left box (`from`) to the left side of the right box (`to`). */
   fromX: number;
   fromY: number;
   toX: number;
@@ -14,7 +14,7 @@ export interface BundleEnds {
 
 const round = (value: number) => Math.round(value * 10) / 10;
 
-/** One path for the threads `first` to `last` (exclusive) of a bundle with `count` threads. */
+/** Returns one SVG path for the lines `first` to `last` (exclusive) of a bundle that has `count` lines. */
 export function threadsPath(
   ends: BundleEnds,
   waypoints: readonly Waypoint[],
@@ -49,7 +49,7 @@ export interface PathPoint {
   y: number;
 }
 
-/** Points on the middle of what `threadsPath` draws, from left to right, about `spacing` apart. */
+/** Samples points about `spacing` apart along the centre line of a bundle, from left to right. */
 export function bundlePoints(
   { fromX, fromY, toX, toY }: BundleEnds,
   waypoints: readonly Waypoint[],
@@ -77,8 +77,8 @@ export function bundlePoints(
 }
 
 /**
- * Places of bundles along the side of a box: in the order of their other ends, around `centre`, within `height`.
- * Returns the places in the order of the input.
+ * Returns the y-coordinates at which bundles attach to the side of a box, in input order. The bundles are stacked
+ * in the order of their other ends, centred on `centre`, and fitted into `height`.
  */
 export function portsAlong(
   bundles: readonly { other: number; threads: number }[],

@@ -23,7 +23,7 @@ const call = (source: string, destination: string, more: Partial<CallRow> = {}):
 });
 const draw = (rows: CallRow[], max?: number) => drawGraph(graphModel(rows, [], max ? { max } : {}), 1_200, newMemory());
 
-test("few services have the rate of each call, and many only labels of trouble", () => {
+test("small graphs label every call, and large graphs label only problems", () => {
   const failing = call("a", "b", { failed: 0.05 });
   const texts = (...args: Parameters<typeof placeLabels>) => placeLabels(...args).map(({ text }) => text);
   assert.deepEqual(texts(draw([failing, call("b", "c"), call("a", "c", { refused: 1 })])).sort(), [
@@ -36,7 +36,7 @@ test("few services have the rate of each call, and many only labels of trouble",
   assert.deepEqual(texts(many, many.bundles.slice(-1)), ["1/s, 5 % fail"]);
 });
 
-test("a service that calls only folded ones stands below the layers", () => {
+test("service that calls only collapsed services is placed below the layers", () => {
   const rows = [
     call("a-1", "a-2", { failed: 1 }),
     call("z-0", "z-1", { perSecond: 9 }),
@@ -48,7 +48,7 @@ test("a service that calls only folded ones stands below the layers", () => {
   assert.ok(bottomOf("z-0") > bottomOf("a-1"), JSON.stringify(boxes.map(({ id, y }) => [id, y])));
 });
 
-test("clients and gateways have their own boxes, and requests that were not forwarded have none", () => {
+test("outside clients and gateways get boxes, but unforwarded requests do not", () => {
   const { boxes } = graphModel(
     [call("(clients)", "edge"), call("edge", "(nobody)")],
     [{ Name: "edge", Kind: "api-gateway" } as ServiceSummary],
@@ -62,7 +62,7 @@ test("clients and gateways have their own boxes, and requests that were not forw
   );
 });
 
-test("stopped calls, explicit denies and 4xx have labels that are not failures", () => {
+test("stopped calls, explicit denies and 4xx are not labelled as failures", () => {
   const rows = [
     call("a", "b", { clientErrors: 1 }),
     call("a", "c", { perSecond: 0, stopped: { atMillis: 1, perSecond: 1 } }),

@@ -1,4 +1,4 @@
-/** Places of the boxes and bundles of the traffic graph. */
+/** A box of the traffic graph with its computed position and size. */
 import { hasRefusals, isDenied, isFailing, isMostly4xx, threadCount } from "../data/calls";
 import { boxSize, HEAD_HEIGHT, NAME_BOX, VERSION_HEIGHT } from "./box-texts";
 import { portsAlong, type BundleEnds } from "./bundle-path";
@@ -14,7 +14,7 @@ export interface DrawnBox extends GraphBox {
   layer: number;
 }
 
-/** `bad`: it fails, or is refused without an explicit deny. */
+/** Display state of a bundle. `bad` means that calls fail, or are refused without an explicit deny. */
 export type BundleState = "bad" | "client-errors" | "stopped" | "denied" | "healthy";
 
 export interface DrawnBundle extends GraphBundle {
@@ -22,12 +22,15 @@ export interface DrawnBundle extends GraphBundle {
   waypoints: Waypoint[];
   isBackward: boolean;
   threads: number;
-  /** It ends at a bar before its target. */
+  /** Whether the call is refused, in which case the bundle ends at a bar before its target. */
   isRefused: boolean;
   isFailing: boolean;
-  /** Decides its colour and its label. */
+  /** Determines the colour and the label of the bundle. */
   state: BundleState;
-  /** Drawn only while one of its ends is pointed at: groups have too many calls, and those between bands would cross everything. */
+  /**
+   * Whether the bundle is drawn only while one of its boxes is hovered. This applies to edges of groups, which are
+   * too numerous, and to edges between bands, which would cross the whole graph.
+   */
   isMinor: boolean;
 }
 
@@ -39,9 +42,9 @@ export interface GraphDrawing {
   isDetailed: boolean;
 }
 
-/** What an earlier drawing leaves to the next one, so that boxes stay where they are. */
+/** Layout state carried over from the previous drawing, so that boxes keep their positions. */
 export interface DrawingMemory {
-  /** Calls that were seen. An idle one still holds its boxes apart. */
+  /** All edges seen so far. Idle edges stay in the layout, so that their boxes do not move. */
   edges: Map<string, LayoutEdge>;
   centres: Map<string, number>;
 }
@@ -50,13 +53,13 @@ export const newMemory = (): DrawingMemory => ({ edges: new Map(), centres: new 
 
 const CARD = { gapX: 78, gapY: 44 };
 const NAME = { gapX: 52, gapY: 20 };
-/** More names stand closer together. */
+/** Above this number of boxes, the vertical gap between boxes is halved. */
 const MANY = 60;
-/** With more boxes than a window shows, the calls with trouble are a band of their own, above the others. */
+/** Above this number of boxes, calls with problems are laid out in a separate horizontal band at the top. */
 const ONE_BAND_MAX = 40;
-/** Length of an arrow's head, with the space before the box. */
+/** Length of an arrowhead, including the gap before the box. */
 const HEAD = 9;
-/** Space between the bar of a refused call and its target; between names there is less. */
+/** Distance between the bar of a refused call and its target. Compact graphs use `NAME_REFUSED_GAP` instead. */
 const REFUSED_GAP = 68;
 const NAME_REFUSED_GAP = 22;
 
@@ -68,7 +71,7 @@ export function drawGraph(model: TrafficGraphModel, width: number, memory: Drawi
   const busiest = Math.max(...model.bundles.map((bundle) => bundle.perSecond), 0);
   for (const bundle of model.bundles) {
     const key = `${bundle.source} ${bundle.target}`;
-    // Once an edge is known, its weight stays: boxes must not move with the traffic.
+    // Keep the initial weight of each edge, so that boxes do not move when traffic changes.
     if (!memory.edges.has(key))
       memory.edges.set(key, {
         source: bundle.source,
@@ -90,7 +93,7 @@ export function drawGraph(model: TrafficGraphModel, width: number, memory: Drawi
   const routes = new Map<string, EdgeRoute | undefined>();
   let [fullWidth, bottom] = [width, 0];
   for (const band of [troubled, edges.filter(([, edge]) => !above.has(edge.source) && !above.has(edge.target))]) {
-    // Without a call to another box of the band, a name needs no place among the layers.
+    // In a compact graph, only boxes with an edge inside this band are placed in its layers.
     const connected = endsOf(band);
     const members = sized.filter((box) => connected.has(box.id) || (isDetailed && band !== troubled));
     if (members.length === 0) continue;
@@ -142,19 +145,22 @@ export function drawGraph(model: TrafficGraphModel, width: number, memory: Drawi
   });
   connectToBoxes(bundles, boxOf);
   bundles.forEach(straighten);
-  // Trouble is drawn above the rest.
+  // Sort bad bundles last, so that they are drawn on top.
   bundles.sort((a, b) => Number(a.state === "bad") - Number(b.state === "bad"));
   const height = Math.max(...boxes.map((box) => box.y + box.height), bottom);
   return { boxes, bundles, width: fullWidth, height, isDetailed };
 }
 
-/** Space between the bands, and above the rows. */
+/** Vertical space between bands, and above the rows of remaining boxes. */
 const BAND_GAP = 36;
 
 const endsOf = (edges: readonly [string, LayoutEdge][]) =>
   new Set(edges.flatMap(([, edge]) => [edge.source, edge.target]));
 
-/** Groups, and services that call only their members, stand in rows below the others. */
+/**
+ * Places the boxes that are not in any layer in rows at the bottom. These are mainly groups and services that call
+ * only group members.
+ */
 function placeInRows(
   boxes: readonly (GraphBox & { width: number; height: number })[],
   top: number,
@@ -188,7 +194,7 @@ function stateOf(bundle: GraphBundle): BundleState {
 const leftOf = (bundle: DrawnBundle) => (bundle.isBackward ? bundle.target : bundle.source);
 const rightOf = (bundle: DrawnBundle) => (bundle.isBackward ? bundle.source : bundle.target);
 
-/** Gives the bundles their ends at the sides of the boxes. */
+/** Computes the points at which the bundles attach to the sides of their boxes. */
 function connectToBoxes(bundles: DrawnBundle[], boxOf: ReadonlyMap<string, DrawnBox>): void {
   const centre = (id: string) => (boxOf.get(id)?.y ?? 0) + (boxOf.get(id)?.height ?? 0) / 2;
   for (const bundle of bundles.filter((bundle) => bundle.isMinor)) {
@@ -223,7 +229,7 @@ function connectToBoxes(bundles: DrawnBundle[], boxOf: ReadonlyMap<string, Drawn
   }
 }
 
-/** Steps of fewer pixels look like a mistake. */
+/** Vertical offsets below this many pixels are straightened, because they look like rendering errors. */
 const STEP_MIN = 8;
 
 function straighten({ ends, waypoints }: DrawnBundle): void {
@@ -234,19 +240,19 @@ function straighten({ ends, waypoints }: DrawnBundle): void {
     y = waypoint.y;
   }
   if (!isNear(ends.fromY, y)) return;
-  // Both boxes are high enough for half a step.
+  // Move both ends to the midpoint. Both boxes are tall enough for this shift.
   if (waypoints.length === 0) ends.toY = y = (ends.fromY + y) / 2;
   ends.fromY = y;
 }
 
-/** Centre of the version's row in the target's box. */
+/** Returns the vertical centre of the called version's row in the target box. */
 function rowCentre(boxOf: ReadonlyMap<string, DrawnBox>, bundle: DrawnBundle): number | undefined {
   const box = boxOf.get(bundle.target);
   const row = box?.versions.findIndex((version) => version.name === bundle.version) ?? -1;
   return box && row >= 0 ? box.y + HEAD_HEIGHT + VERSION_HEIGHT * (row + 0.5) : undefined;
 }
 
-/** Where the threads end: before the arrow's head, or at the bar of a refused call. */
+/** Returns the ends of the drawn lines, which stop short of the arrowhead or at the bar of a refused call. */
 export function drawnEnds(bundle: DrawnBundle, isDetailed: boolean): BundleEnds {
   const { ends } = bundle;
   const start = bundle.waypoints.at(-1)?.right ?? ends.fromX;

@@ -22,12 +22,12 @@ const rows = Array.from({ length: 500 }, (_, index) =>
   call(`${TEAMS[index % 5]}-${index}`, `${TEAMS[(index + 1) % 5]}-${index + 1}`, index),
 );
 
-test("few services are all drawn", () => {
+test("no services are grouped in a small graph", () => {
   const boxes = boxOfServices(rows.slice(0, 100));
   assert.ok([...boxes].every(([service, box]) => service === box));
 });
 
-test("of many, troubled ones, their neighbours and the busiest are drawn, and others are folded", () => {
+test("large graph keeps failing services, their neighbours and the busiest services ungrouped", () => {
   const boxes = boxOfServices([...rows, call("shop-5", "pay-6", 1, 0.1)]);
   assert.ok(new Set(boxes.values()).size <= 150);
   for (const service of ["shop-5", "pay-6", "risk-4", "user-7", "user-497"])
@@ -35,7 +35,7 @@ test("of many, troubled ones, their neighbours and the busiest are drawn, and ot
   assert.equal(boxes.get("shop-20"), "group:shop");
 });
 
-test("an opened group shows its members, as far as there is room", () => {
+test("expanded group shows as many members as fit", () => {
   const members = (open: string[]) =>
     [...boxOfServices(rows, { open: new Set(open) })].filter(
       ([service, box]) => service.startsWith("mail") && service === box,
@@ -44,7 +44,7 @@ test("an opened group shows its members, as far as there is room", () => {
   assert.ok(members([]) < 40);
 });
 
-test("too many small groups become one", () => {
+test("excess small groups are merged into one group", () => {
   const others = Array.from({ length: 400 }, (_, index) => call(`a${index}-x`, `a${index}-y`, 1));
   const boxes = boxOfServices(others, { max: 60 });
   assert.ok(new Set(boxes.values()).size <= 60);

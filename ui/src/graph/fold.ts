@@ -1,30 +1,30 @@
 /**
- * Large graphs: which services are drawn, and which ones are folded into groups.
+ * Decides which services of a large graph are drawn individually and which are collapsed ("folded") into groups.
  *
- * Services with trouble come first, with those that they call and that call them; then the members of opened groups, then
- * the busiest ones.
+ * The priority order is: services with problems, members of expanded groups, neighbours of services with problems,
+ * and then the busiest services.
  */
 import { isFailing, isMostly4xx, isRefused, rankedRate, type CallRow } from "../data/calls";
 
-/** Number of boxes that can be drawn and read. */
+/** Maximum number of boxes for which the graph stays readable. */
 export const BOXES_MAX = 150;
-/** Share of the boxes that stand for groups. */
+/** Fraction of the boxes that is reserved for groups. */
 const GROUP_SHARE = 0.25;
-/** The group of all services in groups that are too small. */
+/** Name of the catch-all group, into which the smallest groups are merged if there are too many. */
 export const OTHERS = "others";
 
 export interface FoldOptions {
   max?: number;
-  /** Opened groups. */
+  /** Names of the expanded groups. */
   open?: ReadonlySet<string>;
-  /** Default: the first part of the name, as `shop` in `shop-cart`. */
+  /** Returns the group of a service. Defaults to the first part of its name, such as `shop` for `shop-cart`. */
   groupOf?: (service: string) => string;
 }
 
 export const groupId = (group: string) => `group:${group}`;
 const firstPart = (service: string) => service.split(/[-_.]/, 1)[0] ?? service;
 
-/** The box of each service: itself, or `group:NAME`. */
+/** Maps each service to the ID of its box, which is either the service name or `group:NAME`. */
 export function boxOfServices(rows: readonly CallRow[], options: FoldOptions = {}): Map<string, string> {
   const { max = BOXES_MAX, open = new Set(), groupOf = firstPart } = options;
   const rates = new Map<string, number>();
@@ -57,7 +57,7 @@ export function boxOfServices(rows: readonly CallRow[], options: FoldOptions = {
   const groups = [...members].sort(([, a], [, b]) => b.length - a.length);
   groups.forEach(([group, names], index) => {
     const title = groups.length > groupsMax && index >= groupsMax - 1 ? OTHERS : group;
-    // A group of one would hide a name for nothing.
+    // Do not create a group with one member, because it would hide the name without saving space.
     if (names.length > 1 || title === OTHERS) for (const name of names) boxes.set(name, groupId(title));
   });
   return boxes;

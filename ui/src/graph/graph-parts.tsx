@@ -1,4 +1,7 @@
-/** What boxes and bundles of the traffic graph look like. Nothing here depends on the pointer, so that moving it draws nothing again. */
+/**
+ * Renders the boxes and bundles of the traffic graph. These components do not depend on hover state, so moving the
+ * pointer does not re-render them.
+ */
 import { isService } from "../data/call-names";
 import { BAR_STEP, BARS_MAX, boxTexts, HEAD_HEIGHT, VERSION_HEIGHT } from "./box-texts";
 import { threadsPath } from "./bundle-path";
@@ -53,7 +56,10 @@ export function BoxContent({ box, isDetailed }: { box: DrawnBox; isDetailed: boo
   );
 }
 
-/** A service is a rectangle and a gateway a hexagon. Everything else, such as outside clients, is round and dashed. */
+/**
+ * Draws a rectangle for a service, a hexagon for a gateway, and a rounded dashed frame for anything else, such as
+ * outside clients.
+ */
 function BoxFrame({ box: { id, gateway, width, height } }: { box: DrawnBox }) {
   if (gateway)
     return (
@@ -67,7 +73,7 @@ function BoxFrame({ box: { id, gateway, width, height } }: { box: DrawnBox }) {
   );
 }
 
-/** A bar per instance, hollow when critical. */
+/** Draws one bar per instance. Critical instances are hollow. */
 function InstanceBars({ box }: { box: DrawnBox }) {
   return (
     <>

@@ -7,13 +7,16 @@ import { drawGraph, newMemory, type GraphDrawing } from "./drawing";
 import { placeLabels, type PlacedLabel, type Rectangle } from "./labels";
 import { graphModel } from "./model";
 
-/** Numbers from 0 to 1 that depend only on the seed. */
+/** Returns a deterministic generator of pseudo-random numbers from 0 to 1. */
 function generator(seed: number): () => number {
   let state = Math.imul(seed, 0x9e3779b1);
   return () => (state = (Math.imul(state, 1_664_525) + 1_013_904_223) >>> 0) / 2 ** 32;
 }
 
-/** Services with short and long names, versions, cycles, and calls that fail or are refused with the chance `trouble`. */
+/**
+ * Generates a call graph with short and long names, versions, and cycles. Each call fails or is refused with a
+ * probability of about `trouble`.
+ */
 function generatedCalls(services: number, seed: number, trouble = 0.2): CallRow[] {
   const random = generator(seed);
   const below = (limit: number) => Math.floor(random() * limit);
@@ -67,7 +70,7 @@ function assertReadable(drawing: GraphDrawing, labels: readonly PlacedLabel[], w
     assert.ok(label.x >= 0 && label.x + label.width <= drawing.width, `${where}: "${label.text}" is outside`);
 }
 
-test("in graphs of 3 to 50 services, no label covers another or a card, and all trouble has one", () => {
+test("labels never overlap and every problem is labelled, for 3 to 50 services", () => {
   const rates = { wanted: 0, shown: 0 };
   for (let services = 3; services <= 50; services++) {
     for (const [round, width] of [700, 900, 1_200, 1_700].entries()) {
@@ -107,7 +110,7 @@ test("in graphs of 3 to 50 services, no label covers another or a card, and all 
   );
 });
 
-test("with 300 services, the failing calls are at the top, within the width of the page", () => {
+test("failing calls are visible without scrolling in a graph of 300 services", () => {
   for (let seed = 1; seed <= 10; seed++) {
     const drawing = drawGraph(graphModel(generatedCalls(300, seed, 0.008), []), 1_200, newMemory());
     const labels = placeLabels(drawing);

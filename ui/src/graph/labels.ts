@@ -1,8 +1,9 @@
 /**
- * Places of the labels of calls. A label covers neither a box nor another label.
+ * Places the labels of calls so that they overlap neither boxes nor other labels.
  *
- * Trouble chooses first. Each label tries places beside its bundle, from the target backwards, and prefers one without threads.
- * If its text fits nowhere, it tries a shorter one; then it is left out, and the table of calls has its figures.
+ * Labels of calls with problems are placed first. Positions beside the bundle are tried from the target backwards,
+ * preferring those that no line crosses. If the text fits nowhere, a shorter text is tried. If that also fails, the
+ * label is omitted, and the metrics appear only in the call table.
  */
 import { bytes, percent, rate } from "../core/format";
 import { stoppedWord } from "../data/calls";
@@ -18,28 +19,31 @@ export interface Rectangle {
 }
 
 export interface PlacedLabel extends Rectangle {
-  /** That of the bundle. */
+  /** Key of the labelled bundle. */
   key: string;
   text: string;
   state: BundleState;
 }
 
 const HEIGHT = 16;
-/** Least space around a label. */
+/** Minimum space around a label. */
 const MARGIN = 2;
-/** The frame of the graph has this much space above and below the boxes. */
+/** Distance by which labels may extend above and below the boxes, into the padding of the graph's frame. */
 const OVERHANG = 14;
-/** Side of the squares by which threads are looked up. */
+/** Cell size of the grid that indexes where lines run. */
 const CELL = 4;
-/** A label that is nearer to another bundle may be taken for that one's. */
+/** Preferred minimum distance to other bundles. A closer label could appear to belong to the wrong bundle. */
 const CLEARANCE = 8;
-/** How far the label of a troubled call may be from its bundle, in heights of a label. */
+/** Maximum distance between the label of an unhealthy call and its bundle, in label heights. */
 const TROUBLE_ROWS = 4;
 
-/** The order in which labels choose their places. */
+/** Bundle states in the order in which their labels are placed. */
 const PRIORITIES: readonly BundleState[] = ["bad", "client-errors", "denied", "stopped", "healthy"];
 
-/** The labels of a drawing, or only those of the bundles that are pointed at, which say more. */
+/**
+ * Returns the labels of a drawing. If `pointed` is given, returns more detailed labels for those hovered bundles
+ * only.
+ */
 export function placeLabels(drawing: GraphDrawing, pointed?: readonly DrawnBundle[]): PlacedLabel[] {
   const bundles = pointed ?? drawing.bundles.filter((bundle) => !bundle.isMinor);
   const paths = new Map(
@@ -90,9 +94,12 @@ export function overlap(a: Rectangle, b: Rectangle, margin = 0): boolean {
   );
 }
 
-/** What a label may say, the longest text first. Between names without cards, only trouble has a label. */
+/**
+ * Returns the candidate texts for a label, longest first. In a compact graph, only calls with problems and hovered
+ * calls have labels.
+ */
 function labelTexts(bundle: DrawnBundle, isDetailed: boolean, isPointed: boolean): string[] {
-  // Long-lived TCP connections carry data at a rate of 0 new connections.
+  // Show bytes per second for TCP, because long-lived connections carry data even when the connection rate is 0.
   const tcpBytes = bundle.rows.every((row) => row.isTcp)
     ? bundle.rows.reduce((sum, row) => sum + (row.bytesPerSecond ?? 0), 0)
     : 0;
@@ -107,19 +114,23 @@ function labelTexts(bundle: DrawnBundle, isDetailed: boolean, isPointed: boolean
   return isPointed ? [`${perSecond}, ${texts[0] ?? ""}`, ...texts] : texts;
 }
 
-/** Number of points of a path between two places that are tried. */
+/** Minimum number of path points between two candidate positions. */
 const PLACE_STRIDE = 3;
-/** Places that are tried along one bundle, on each side. */
+/** Maximum number of path points at which a label is tried, per bundle. */
 const PLACES_MAX = 60;
 
-/** Places above and below a bundle, those near the target first. `row`: further away by so many labels. */
+/**
+ * Returns candidate positions above and below a bundle, starting near the target. `row` moves them outwards by that
+ * many label heights.
+ */
 function placesBeside(bundle: DrawnBundle, path: readonly PathPoint[], width: number, row: number): Rectangle[] {
   const distance = Math.max(bundle.isRefused ? 11 : 3, (bundle.threads * THREAD_GAP) / 2) + MARGIN + row * HEIGHT;
   const stride = Math.max(PLACE_STRIDE, Math.ceil(path.length / PLACES_MAX));
   const [first, last] = [bundle.ends.fromX + 2 * MARGIN, bundle.ends.toX - 2 * MARGIN];
   const points = path.filter((_, index) => (path.length - 1 - index) % stride === 0);
   return (bundle.isBackward ? points : points.reverse()).flatMap((point) => {
-    // Centred, or with a corner at the bundle where that is steep.
+    // Try the label centred on the point, then right-aligned and left-aligned, which fit better where the bundle
+    // is steep.
     const lefts = [point.x - width / 2, point.x - width, point.x].map((x) =>
       Math.max(first, Math.min(last - width, x)),
     );
@@ -131,12 +142,12 @@ function placesBeside(bundle: DrawnBundle, path: readonly PathPoint[], width: nu
 
 const cellKey = (column: number, row: number) => column * 100_000 + row;
 
-/** The bundles that pass each square. */
+/** Maps each grid cell to the bundles that pass through it. */
 function threadCells(bundles: readonly DrawnBundle[], isDetailed: boolean): Map<number, Set<DrawnBundle>> {
   const cells = new Map<number, Set<DrawnBundle>>();
   for (const bundle of bundles) {
     const half = ((bundle.threads - 1) * THREAD_GAP) / 2;
-    // After the bar of a refused call, dots lead on to its target.
+    // Include the full path, because a dotted line continues from the bar of a refused call to its target.
     const path = [drawnEnds(bundle, isDetailed), bundle.ends].flatMap((ends) =>
       bundlePoints(ends, bundle.waypoints, CELL),
     );
@@ -149,7 +160,10 @@ function threadCells(bundles: readonly DrawnBundle[], isDetailed: boolean): Map<
   return cells;
 }
 
-/** Whether no thread crosses the place, and no other bundle than `own` comes within `clearance` above or below it. */
+/**
+ * Returns whether no line crosses the rectangle and no bundle other than `own` is within `clearance` above or below
+ * it.
+ */
 function isClear(
   { x, y, width, height }: Rectangle,
   cells: ReadonlyMap<number, ReadonlySet<DrawnBundle>>,

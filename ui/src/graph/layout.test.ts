@@ -6,7 +6,7 @@ import { layOut, type GraphLayout, type LayoutEdge, type LayoutNode } from "./la
 const OPTIONS = { width: 1_200, gapX: 60, gapY: 20 };
 const box = (id: string): LayoutNode => ({ id, width: 130, height: 27 });
 
-/** A graph like those of real meshes: six tiers, most calls lead to the next one, a few back. */
+/** Generates a realistic mesh with six tiers. Most calls go to the next tier, and a few go back to the first. */
 function mesh(services: number): { nodes: LayoutNode[]; edges: LayoutEdge[] } {
   let seed = 11;
   const random = (max: number) => (seed = (seed * 48_271) % 2_147_483_647) % max;
@@ -37,7 +37,7 @@ function assertNoOverlap(layout: GraphLayout, nodes: readonly LayoutNode[]): voi
 }
 
 for (const services of [5, 50, 500]) {
-  test(`${services} services: callers are left, nothing overlaps, and the same graph looks the same`, () => {
+  test(`${services} services are laid out left to right, deterministically and without overlap`, () => {
     const { nodes, edges } = mesh(services);
     const start = performance.now();
     const layout = layOut(nodes, edges, OPTIONS);
@@ -49,12 +49,12 @@ for (const services of [5, 50, 500]) {
       assert.equal(layout.routes[index]!.waypoints.length, Math.abs(target.layer - source.layer) - 1);
     });
     assert.deepEqual(layOut(nodes, edges, OPTIONS), layout);
-    // Far more than it needs, since machines differ.
+    // The limit is generous, because machine speeds vary.
     assert.ok(took < 2_000, `${took} ms`);
   });
 }
 
-test("a chain is straight, and fills the width", () => {
+test("chain of nodes is laid out straight and fills the width", () => {
   const layout = layOut(
     ["a", "b", "c"].map(box),
     [
@@ -73,7 +73,7 @@ test("a chain is straight, and fills the width", () => {
   );
 });
 
-test("a call that closes a cycle runs backwards", () => {
+test("edge that closes a cycle is routed backwards", () => {
   const edges = [
     { source: "a", target: "b" },
     { source: "b", target: "c" },
@@ -87,7 +87,7 @@ test("a call that closes a cycle runs backwards", () => {
   assert.equal(routes[2]?.waypoints.length, 1);
 });
 
-test("known services keep their order when a new one comes", () => {
+test("existing nodes keep their order when a node is added", () => {
   const { nodes, edges } = mesh(50);
   const before = layOut(nodes, edges, OPTIONS);
   const previous = new Map([...before.nodes].map(([id, position]) => [id, position.y + 13.5]));
@@ -100,6 +100,6 @@ test("known services keep their order when a new one comes", () => {
   }
 });
 
-test("a graph without anything is empty", () => {
+test("empty graph has an empty layout", () => {
   assert.deepEqual(layOut([], [], OPTIONS).nodes.size, 0);
 });

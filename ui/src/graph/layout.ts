@@ -1,13 +1,13 @@
 /**
- * Layered layout of a directed graph: callers left, called services right.
+ * Layered layout of a directed graph, with callers on the left and called services on the right.
  *
- * 1. Edges that close a cycle run backwards; without them, the longest path to a node is its layer, or a later one that makes
- *    edges shorter.
- * 2. A long edge gets a waypoint in each layer that it passes.
- * 3. Each layer is ordered by the mean position of its neighbours, so that few edges cross.
+ * 1. Edges that close a cycle are marked as backward. Each node's layer is the length of the longest forward path
+ *    to it, or a later layer if that shortens edges.
+ * 2. A long edge gets a waypoint in each layer that it crosses.
+ * 3. Each layer is sorted by the mean position of its nodes' neighbours, which reduces crossings.
  * 4. Nodes move as close to their neighbours as that order and their sizes allow.
  *
- * The same input gives the same picture. With the positions of an earlier picture, known nodes keep their order.
+ * The layout is deterministic. If the positions of a previous layout are given, existing nodes keep their order.
  */
 
 export interface LayoutNode {
@@ -19,18 +19,18 @@ export interface LayoutNode {
 export interface LayoutEdge {
   source: string;
   target: string;
-  /** Heavier edges are straighter. Default: 1. */
+  /** Edges with a higher weight are drawn straighter. Defaults to 1. */
   weight?: number;
 }
 
 export interface NodePosition {
   layer: number;
-  /** Left upper corner. */
+  /** Position of the top left corner. */
   x: number;
   y: number;
 }
 
-/** A layer that a long edge passes, from `left` to `right`. */
+/** The segment on which a long edge crosses a layer, from `left` to `right`. */
 export interface Waypoint {
   left: number;
   right: number;
@@ -38,47 +38,47 @@ export interface Waypoint {
 }
 
 export interface EdgeRoute {
-  /** The target is left of the source. */
+  /** Whether the target is to the left of the source. */
   isBackward: boolean;
-  /** From left to right, also for backward edges. */
+  /** Waypoints ordered from left to right, even for backward edges. */
   waypoints: Waypoint[];
 }
 
 export interface GraphLayout {
   nodes: Map<string, NodePosition>;
-  /** In the order of the edges. */
+  /** One route per edge, in input order. */
   routes: EdgeRoute[];
   width: number;
   height: number;
 }
 
 interface LayoutOptions {
-  /** Width to fill; the result is wider if the layers need it. */
+  /** Width to fill. The result is wider if the layers do not fit. */
   width: number;
-  /** Least space between layers, and between the nodes of a layer. */
+  /** Minimum space between layers (`gapX`) and between the nodes of a layer (`gapY`). */
   gapX: number;
   gapY: number;
-  /** Vertical centres in an earlier picture. */
+  /** Vertical centre of each node in the previous layout. */
   previous?: ReadonlyMap<string, number>;
 }
 
 const ORDER_SWEEPS = 12;
 const MOVE_SWEEPS = 8;
-/** Space between layers does not grow beyond this. */
+/** Maximum space between layers. */
 const GAP_X_MAX = 360;
 const WAYPOINT_HEIGHT = 14;
 
-/** An item in the layer beside another one, with the weight of the edge between them. */
+/** A connected item in an adjacent layer, with the weight of the connecting edge. */
 interface ItemNeighbour {
   item: LayerItem;
   weight: number;
 }
 
-/** A node or a waypoint, with its neighbours in the layers beside it. */
+/** A node or a waypoint, with its neighbours in the adjacent layers. */
 interface LayerItem {
   layer: number;
   height: number;
-  /** Vertical centre; before the last phase, the place in the layer. */
+  /** The item's index within its layer during ordering, and its vertical centre after `placeVertically`. */
   y: number;
   left: ItemNeighbour[];
   right: ItemNeighbour[];
@@ -128,7 +128,7 @@ export function layOut(
   };
 }
 
-/** The longest path to each node, without the edges that close a cycle. */
+/** Assigns each node a layer by its longest incoming path, ignoring edges that close a cycle. */
 function assignLayers(
   count: number,
   pairs: readonly (readonly [number, number])[],
@@ -142,7 +142,8 @@ function assignLayers(
   const isBackward = pairs.map(([source, target]) => source === target);
   const state = new Uint8Array(count);
   const finished: number[] = [];
-  // Depth first, from the nodes that few others call. Without recursion: chains can be long.
+  // Search depth-first, starting at the nodes with the fewest callers. The search is iterative because chains can
+  // be long.
   const roots = Array.from({ length: count }, (_, index) => index).sort(
     (a, b) => (incoming[a] ?? 0) - (incoming[b] ?? 0) || a - b,
   );
@@ -172,7 +173,8 @@ function assignLayers(
     for (const target of targets[node] ?? [])
       layerOf[target] = Math.max(layerOf[target] ?? 0, (layerOf[node] ?? 0) + 1);
   }
-  // A node with more edges to the right than to the left moves to the right: edges become shorter, and layers more even.
+  // Move each node with more outgoing than incoming edges to the right. This shortens edges and balances the
+  // layers.
   const sources = new Uint32Array(count);
   for (const target of targets.flat()) sources[target] = (sources[target] ?? 0) + 1;
   for (const node of finished) {
@@ -182,7 +184,7 @@ function assignLayers(
   return { layerOf, isBackward };
 }
 
-/** Connects two items through waypoints, which are returned. */
+/** Connects two items with a waypoint in each layer between them, and returns the waypoints. */
 function connect(from: LayerItem, to: LayerItem, weight: number, layers: LayerItem[][]): LayerItem[] {
   const waypoints: LayerItem[] = [];
   let last = from;
@@ -203,7 +205,7 @@ function connect(from: LayerItem, to: LayerItem, weight: number, layers: LayerIt
 const mean = (neighbours: readonly ItemNeighbour[]) =>
   neighbours.reduce((sum, { item }) => sum + item.y, 0) / neighbours.length;
 
-/** Mean in which heavy edges count by the square of their weight. */
+/** Returns the mean position of the neighbours, weighted by the square of each edge's weight. */
 function heavyMean(neighbours: readonly ItemNeighbour[]): number {
   const weights = neighbours.reduce((sum, { weight }) => sum + weight ** 2, 0);
   return neighbours.reduce((sum, { item, weight }) => sum + item.y * weight ** 2, 0) / weights;
@@ -211,7 +213,10 @@ function heavyMean(neighbours: readonly ItemNeighbour[]): number {
 
 const number = (layer: LayerItem[]) => layer.forEach((item, index) => (item.y = index));
 
-/** Sorts each layer by its neighbours, from left to right and back, and keeps the order with the fewest crossings. */
+/**
+ * Sorts each layer by the mean position of its neighbours in alternating sweeps, and keeps the order with the
+ * fewest crossings.
+ */
 function orderByNeighbours(layers: LayerItem[][]): void {
   layers.forEach(number);
   let best = { crossings: Infinity, order: layers.map((layer) => [...layer]) };
@@ -231,10 +236,13 @@ function orderByNeighbours(layers: LayerItem[][]): void {
   });
 }
 
-/** Crossings between a layer and the next one: pairs of edges in different order at both ends. */
+/**
+ * Counts the edge crossings between a layer and the next. Two edges cross if their order differs between the two
+ * layers.
+ */
 function countCrossings(layer: readonly LayerItem[]): number {
   const ends = layer.flatMap((item) => item.right.map((next) => next.item.y).sort((a, b) => a - b));
-  // Counts in a binary indexed tree how many earlier edges end further down.
+  // Use a Fenwick tree to count the earlier edges that end further down.
   const tree = new Uint32Array(Math.max(0, ...ends) + 2);
   let crossings = 0;
   ends.forEach((end, seen) => {
@@ -246,7 +254,7 @@ function countCrossings(layer: readonly LayerItem[]): number {
   return crossings;
 }
 
-/** Known nodes keep their order; new ones come beside their neighbours. */
+/** Keeps existing nodes in their previous order, and inserts new nodes next to their neighbours. */
 function orderAsBefore(
   layers: LayerItem[][],
   items: readonly LayerItem[],
@@ -295,8 +303,8 @@ function placeVertically(layers: readonly LayerItem[][], gap: number): void {
 }
 
 /**
- * Gives each item the position next to the wanted one, with the least sum of squares, that keeps order and distances
- * (isotonic regression by pooling adjacent violators).
+ * Moves items as close to their `wanted` positions as their order and spacing allow, minimizing the squared error.
+ * This is isotonic regression with the pool adjacent violators algorithm.
  */
 function moveInOrder(layer: readonly LayerItem[], wanted: readonly number[], gap: number): void {
   let offset = 0;
@@ -308,7 +316,7 @@ function moveInOrder(layer: readonly LayerItem[], wanted: readonly number[], gap
   });
   const blocks: { sum: number; weight: number; count: number }[] = [];
   layer.forEach((item, index) => {
-    // Straight long edges matter more than centred nodes.
+    // Weight waypoints higher, because straight long edges matter more than centred nodes.
     const weight = item.isWaypoint ? 3 : 1;
     let block = { sum: weight * ((wanted[index] ?? 0) - (offsets[index] ?? 0)), weight, count: 1 };
     for (let last = blocks.at(-1); last && last.sum / last.weight >= block.sum / block.weight; last = blocks.at(-1)) {
@@ -321,7 +329,7 @@ function moveInOrder(layer: readonly LayerItem[], wanted: readonly number[], gap
   layer.forEach((item, index) => (item.y = (positions[index] ?? 0) + (offsets[index] ?? 0)));
 }
 
-/** Gives each layer the width of its widest node, and shares the rest among the gaps. */
+/** Gives each layer the width of its widest node, and distributes the remaining width among the gaps. */
 function placeHorizontally(
   nodes: readonly LayoutNode[],
   layerOf: readonly number[],

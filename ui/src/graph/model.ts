@@ -1,4 +1,4 @@
-/** Boxes and bundles of the traffic graph, made from the calls. */
+/** Metrics of one version of a service, shown as a row in the service's box. */
 import { displayName, NOT_FORWARDED } from "../data/call-names";
 import { kindTitle, type ServiceSummary } from "../data/catalog";
 import { isFailing, isRefused, type CallRow } from "../data/calls";
@@ -6,7 +6,7 @@ import { boxOfServices, type FoldOptions } from "./fold";
 
 export interface GraphVersion {
   name: string;
-  /** Of the requests to the service. */
+  /** Fraction of the service's requests that this version receives. */
   share: number;
   p95: number;
   failed: number;
@@ -15,13 +15,13 @@ export interface GraphVersion {
 export interface GraphBox {
   id: string;
   title: string;
-  /** Such as `API gateway`; empty: it is no gateway. */
+  /** Gateway type, such as `API gateway`, or empty if the box is not a gateway. */
   gateway: string;
-  /** Number of services; more than one in a group. */
+  /** Number of services in the box, which is more than one for a group. */
   services: number;
-  /** Rows of the box; empty: no versions, or too many services to show them. */
+  /** Version rows of the box. Empty if the service has no versions or the graph is not detailed. */
   versions: GraphVersion[];
-  /** Requests per second that it receives and sends. */
+  /** Requests per second received and sent. */
   received: number;
   sent: number;
   p95: number;
@@ -31,12 +31,12 @@ export interface GraphBox {
   hasTcp?: boolean;
 }
 
-/** Calls that are drawn as one bundle. */
+/** An edge of the graph. It aggregates the calls between two boxes and is drawn as a bundle of parallel lines. */
 export interface GraphBundle {
   key: string;
   source: string;
   target: string;
-  /** Row of the target's box; empty: the box itself. */
+  /** The version row at which the bundle ends, or empty if it ends at the target box as a whole. */
   version: string;
   perSecond: number;
   failed: number;
@@ -47,11 +47,11 @@ export interface GraphBundle {
 export interface TrafficGraphModel {
   boxes: GraphBox[];
   bundles: GraphBundle[];
-  /** Few services: boxes have figures, and every bundle has its rate. */
+  /** Whether the graph is small enough to show metrics in each box and a rate on each bundle. */
   isDetailed: boolean;
 }
 
-/** Up to this number of services, boxes are cards with figures. */
+/** Maximum number of services for which boxes are drawn as cards with metrics. */
 const DETAILED_MAX = 14;
 
 export function graphModel(

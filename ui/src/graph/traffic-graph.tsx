@@ -21,25 +21,28 @@ import { placeLabels } from "./labels";
 import { graphModel } from "./model";
 import "./graph.css";
 
-/** Key of the call under the pointer, in the graph or in a table; everything else is dimmed. */
+/** Key of the call that is hovered in the graph or in a table. The graph dims all other calls. */
 export const pointedCall = signal<string | undefined>(undefined);
 
 interface TrafficGraphProps {
   rows: readonly CallRow[];
   services: readonly ServiceSummary[];
-  /** Number of boxes, opened groups and names of groups. A new object draws the graph again. */
+  /** Options for collapsing services into groups. Passing a new object recomputes the layout. */
   fold?: FoldOptions;
-  /** Where a click on a service leads. Default: its page. */
+  /** Returns the link target of a service's box. Defaults to the service's page. */
   boxHref?: (service: string) => string;
-  /** Where a click on a call leads. Default: the traffic page with this call. */
+  /** Returns the link target of a call. Defaults to the traffic page with that call selected. */
   callHref?: (row: CallRow) => string;
-  /** Source and destination of the call that stays marked, such as `web api`. */
+  /** Source and destination of the selected call, such as `web api`. The call stays highlighted. */
   chosen?: string;
-  /** Called instead of a link when a group is chosen. */
+  /** Called when the user activates a group's box. */
   onOpenGroup?: (group: string) => void;
 }
 
-/** Positions of the last drawing, by the set of services. Going back to a screen shows the same picture. */
+/**
+ * Layout state of the last drawing. It is kept outside the component, so that returning to a screen shows the same
+ * layout.
+ */
 let memory: DrawingMemory = newMemory();
 
 const SCALE_MIN = 0.84;
@@ -50,10 +53,11 @@ const serviceHref = (service: string) => link`services/${service}`;
 const trafficHref = (row: CallRow) => link`traffic?source=${row.source}&destination=${row.destination}`;
 
 /**
- * Who calls whom. A call is a bundle of threads: more of them are busier, a red broken one fails, a red bar refuses.
+ * Graph of the calls between services. Each call is drawn as a bundle of lines, with more lines for higher rates. A
+ * dashed red line shows failures, and a red bar shows refusals.
  *
- * Arrow keys move along the calls, Enter opens a service. A table of the calls belongs beside it, with the same
- * content in words.
+ * Arrow keys move the focus along the calls, and Enter opens a service. For accessibility, render a call table with
+ * the same data next to the graph.
  */
 export function TrafficGraph({
   rows,
@@ -70,12 +74,12 @@ export function TrafficGraph({
   const drawing = useMemo(() => {
     if (width === 0) return undefined;
     const model = graphModel(rows, services, fold);
-    // Other services than before, such as those of another page: positions would only disturb.
+    // Discard the previous layout if most boxes are new, for example on a different page.
     if (model.boxes.filter((box) => memory.centres.has(box.id)).length < model.boxes.length / 2) memory = newMemory();
     return drawGraph(model, width - 2, memory);
   }, [rows, services, fold, width]);
 
-  // Moving the pointer changes only the elements around these.
+  // Memoize the contents, so that hovering re-renders only their wrapper elements.
   const content = useMemo(
     () =>
       drawing && {
@@ -87,7 +91,7 @@ export function TrafficGraph({
   );
   const opened = useRef("");
   useLayoutEffect(() => {
-    // The opened group is gone, and its first service takes over the focus.
+    // The box of an expanded group disappears, so move the focus to the group's first service.
     if (opened.current !== "")
       frame.current?.querySelector<SVGElement>(`[data-box^=${CSS.escape(opened.current)}]`)?.focus();
     opened.current = "";
@@ -98,7 +102,7 @@ export function TrafficGraph({
     bundle.rows.some((row) => row.key === call) || bundle.source === pointedBox || bundle.target === pointedBox;
   const lit = new Set(drawing?.bundles.filter(isPointed));
   const litBoxes = new Set([pointedBox, ...[...lit].flatMap((bundle) => [bundle.source, bundle.target])]);
-  // A little too wide is better than a scroll bar.
+  // Scale a slightly too wide graph down to avoid a scroll bar.
   const scale = drawing
     ? Math.max(chosen ? SCALE_MIN_BESIDE_PANEL : SCALE_MIN, Math.min(1, width / (drawing.width + 2)))
     : 1;
@@ -117,9 +121,9 @@ export function TrafficGraph({
         class={`box ${litBoxes.has(box.id) ? "lit" : ""} ${box.hasTrouble && !drawing?.isDetailed ? "bad" : ""}`}
         {...(isGroup ? { role: "button" } : isService(box.id) ? { href: boxHref(box.id) } : { role: "group" })}
         data-box={box.id}
-        // Arrow keys lead to the others.
+        // Only the first box is a tab stop. The other boxes are reached with the arrow keys.
         tabIndex={index === 0 ? 0 : -1}
-        // The text in a detailed box is its name.
+        // A detailed box needs no label, because its text content is its accessible name.
         aria-label={drawing?.isDetailed ? undefined : boxLabel(box)}
         onClick={open}
         onKeyDown={(event) => {
@@ -187,7 +191,10 @@ function boxLabel(box: DrawnBox): string {
   return parts.join(", ");
 }
 
-/** Arrow keys: right to what the service calls, left to its callers, up and down within the layer. */
+/**
+ * Handles the arrow keys. Right moves to the service's busiest callee, left to its busiest caller, and up and down
+ * move within the layer.
+ */
 function moveFocus(event: KeyboardEvent, drawing: GraphDrawing): void {
   const svg = event.currentTarget as SVGElement;
   const id = document.activeElement?.getAttribute("data-box");

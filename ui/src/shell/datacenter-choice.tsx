@@ -2,11 +2,11 @@ import { datacenter, DATACENTER_LIST } from "../core/datacenter";
 import { useResource } from "../core/resource";
 import { address, linkToPath, navigate } from "../core/router";
 
-/** The datacenters that this page's agent knows; `undefined`: not known yet. */
+/** Returns the datacenters known to the local agent, or `undefined` until they are loaded. */
 export const useDatacenters = () =>
   useResource<string[]>(DATACENTER_LIST, ["leader"], { atMostEveryMillis: 30_000 }).data;
 
-/** The datacenter that is shown, and the choice of another one if there is any. */
+/** Shows the current datacenter, as a drop-down list if there are several. */
 export function DatacenterChoice() {
   const names = useDatacenters() ?? [];
   if (names.length < 2) {
@@ -17,7 +17,7 @@ export function DatacenterChoice() {
     );
   }
   const open = async (select: HTMLSelectElement) => {
-    // What a screen shows need not exist there, but its list does.
+    // Open the screen's top-level list, because the current item may not exist in the other datacenter.
     const [screen = ""] = address.value.path.split("/", 1);
     if (!(await navigate(linkToPath(screen, select.value)))) select.value = datacenter;
   };

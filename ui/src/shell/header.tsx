@@ -48,7 +48,7 @@ export function Header() {
 
 const STATES = { connecting: "Connecting", live: "Live", polling: "As of", lost: "Reconnecting", paused: "Paused" };
 
-/** Whether the data is current, and when it arrived last. */
+/** Shows the connection state and the time at which data last arrived. */
 function LiveState() {
   useLeaderLoss();
   const state = connectionState.value;

@@ -6,7 +6,7 @@ import { useResource } from "../core/resource";
 import { address, linkToPath, namespace, navigate } from "../core/router";
 import { ALL_NAMESPACES, DEFAULT_NAMESPACE } from "../core/service-name";
 
-/** The choice of the namespace that lists show, if there is another one than `default`. */
+/** Namespace selector. It is hidden if `default` is the only namespace. */
 export function NamespaceChoice() {
   const rows =
     useResource<{ Name: string }[]>("/v1/namespaces", ["services", "config"], { atMostEveryMillis: 5_000 }).data ?? [];
@@ -15,7 +15,7 @@ export function NamespaceChoice() {
   const shown = namespace.value;
   if (others.length === 0 && shown === DEFAULT_NAMESPACE) return null;
   const open = async (select: HTMLSelectElement) => {
-    // What a screen shows need not exist there, but its list does.
+    // Open the screen's top-level list, because the current item may not exist in the other namespace.
     const [screen = ""] = address.value.path.split("/", 1);
     if (!(await navigate(linkToPath(screen, datacenter, select.value)))) select.value = shown;
   };

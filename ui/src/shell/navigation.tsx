@@ -11,7 +11,7 @@ interface ScreenBadge {
   isProblem: boolean;
 }
 
-/** Numbers beside the screens that have something to show. */
+/** Returns the badge counts for the navigation entries, keyed by screen. */
 function useBadges(): Record<string, ScreenBadge> {
   const traffic = useTrafficReport("/v1/internal/ui/traffic?window=1m", ["traffic"]);
   const { findings } = useFindings();
@@ -27,7 +27,8 @@ export function Navigation() {
   const [current = ""] = address.value.path.split("/", 1);
   const bar = useRef<HTMLElement>(null);
   useLayoutEffect(() => {
-    // In a narrow window the screens are one row that scrolls. Badges move the entries after them.
+    // In a narrow window, the navigation is one scrolling row, so centre the current entry. This also runs when a
+    // badge changes width, because that shifts the following entries.
     const entry = bar.current?.querySelector("[aria-current]")?.getBoundingClientRect();
     if (bar.current && entry) bar.current.scrollLeft += entry.left - (bar.current.clientWidth - entry.width) / 2;
   }, [current, ...Object.values(badges).map(({ value }) => (value > 0 ? String(value).length : 0))]);

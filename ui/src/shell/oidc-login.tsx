@@ -1,6 +1,6 @@
 /**
- * Login at an OpenID Connect provider. The browser leaves the page and comes back to `/ui/oidc/callback`, the address that
- * auth methods of Consul already allow.
+ * Login with an OpenID Connect provider. The provider redirects back to `/ui/oidc/callback`, which is the redirect
+ * URI that existing Consul auth methods already allow.
  */
 import { useEffect, useState } from "preact/hooks";
 
@@ -16,13 +16,13 @@ const STORAGE_KEY = "weft-oidc";
 
 interface PendingLogin {
   method: string;
-  /** Proves that the same browser begins and ends the login. */
+  /** Proves that the browser that completes the login is the one that started it. */
   nonce: string;
-  /** Address to return to. */
+  /** URL to return to after the login. */
   back: string;
 }
 
-/** Sends the browser to the identity provider; an error if there is none. */
+/** Redirects the browser to the identity provider. Returns an error if the authorization URL cannot be obtained. */
 export async function beginOidcLogin(method: string): Promise<ApiError | undefined> {
   const pending: PendingLogin = {
     method,
@@ -38,7 +38,7 @@ export async function beginOidcLogin(method: string): Promise<ApiError | undefin
   return undefined;
 }
 
-/** The screen to which the identity provider returns the browser. */
+/** The screen to which the identity provider redirects after the login. */
 export function OidcCallback() {
   const [error, setError] = useState<ApiError>();
   useEffect(() => {

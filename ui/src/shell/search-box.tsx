@@ -14,7 +14,10 @@ interface SearchResult {
 
 const RESULTS_MAX = 12;
 
-/** Finds services, nodes, keys and screens. A combobox: arrow keys choose, Enter opens, Escape leaves. */
+/**
+ * A combobox that searches services, nodes, keys and screens. Arrow keys select a result, Enter opens it, and
+ * Escape closes the list.
+ */
 export function SearchBox() {
   const id = useId();
   const input = useRef<HTMLInputElement>(null);
@@ -75,7 +78,8 @@ export function SearchBox() {
             id={`${id}-${index}`}
             role="option"
             aria-selected={index === chosen}
-            // Before the field loses the focus, which closes the list.
+            // Handle `mousedown` instead of `click`, because the list closes as soon as the field loses the
+            // focus.
             onMouseDown={(event) => {
               event.preventDefault();
               open(result);
@@ -107,7 +111,7 @@ function useResults(text: string, isOpen: boolean): SearchResult[] {
     ...navigation.flat().map(({ title, path }) => ({ kind: "screen", name: title, href: linkToPath(path) })),
   ];
   const wanted = text.toLowerCase();
-  // Names that begin with the text come first.
+  // Rank names by the position of the match, so that prefix matches come first.
   const rank = ({ name }: SearchResult) => name.toLowerCase().indexOf(wanted);
   const byName = found
     .filter((result) => rank(result) >= 0)

@@ -3,7 +3,7 @@ import { useState } from "preact/hooks";
 import { Dialog } from "../components/dialog";
 import { areShortcutsOn, shortcuts, turnShortcuts, useShortcut } from "../core/shortcuts";
 
-/** The dialog behind `?`. */
+/** The keyboard shortcut help dialog, which `?` opens. */
 export function ShortcutList() {
   const [isOpen, setOpen] = useState(false);
   useShortcut("?", "Show keyboard shortcuts", () => setOpen(true));

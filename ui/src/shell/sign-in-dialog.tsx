@@ -15,7 +15,7 @@ import { useOwnToken, type OwnToken } from "./token-name";
 
 const close = () => void (isSignInOpen.value = false);
 
-/** Signs in with a token or by an auth method, and shows the token in use. */
+/** Dialog for signing in with a token or an auth method. Shows the current token if the user is signed in. */
 export function SignInDialog() {
   return (
     <Dialog title={token.value === "" ? "Sign in" : "Signed in"} onClose={close}>
@@ -28,7 +28,7 @@ export function SignInDialog() {
 function CurrentToken() {
   const { data, error } = useOwnToken();
   const signOut = async () => {
-    // A token that a login has made ends with it.
+    // Log out to destroy the token if an auth method created it.
     if (data?.AuthMethod) await write("POST", "/v1/acl/logout");
     forgetToken();
     close();
@@ -137,13 +137,16 @@ function SignInForm() {
   );
 }
 
-/** Returns the token if the agent knows it. */
+/** Validates a token with the agent. Returns the secret if it is valid, or the error otherwise. */
 async function checkToken(secret: string): Promise<string | ApiError> {
   const result = await read<OwnToken>("/v1/acl/token/self", { token: secret });
   return result.ok ? secret : result.error;
 }
 
-/** Exchanges a credential for a token. Without one, the browser goes on at the identity provider: the result is empty. */
+/**
+ * Exchanges a credential for a token. If the credential is empty, starts an OIDC login instead and returns an empty
+ * string.
+ */
 async function logIn(method: string, credential: string): Promise<string | ApiError> {
   if (credential === "") return (await beginOidcLogin(method)) ?? "";
   const body = { AuthMethod: method, BearerToken: credential, Meta: { client: "web UI" } };

@@ -12,12 +12,12 @@ export interface OwnToken {
   Roles?: readonly { Name: string }[] | null;
 }
 
-/** The token of this tab; `undefined`: there is none, or it is not known yet. */
+/** Loads this tab's token. `data` is `undefined` if there is no token or it has not loaded yet. */
 export function useOwnToken() {
   return useResource<OwnToken>(settings.aclsEnabled && token.value !== "" ? "/v1/acl/token/self" : undefined);
 }
 
-/** Its description, or its accessor id. */
+/** Returns the display name of this tab's token, which is its description or else the start of its accessor ID. */
 export function useTokenName(): string | undefined {
   const own = useOwnToken();
   if (token.value === "") return undefined;
