@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
-# Things to try with the shop of docker-compose.yml. Each says what it does, does it while orders come in, and fails if
-# the shop did not bear it.
-#   ./demo.sh deny            forbid the API to ask for payments, and allow it again
-#   ./demo.sh kill-leader     end the server that leads
-#   ./demo.sh servers-down    stop every server for a while
-#   ./demo.sh rotate-ca       give the mesh a new root
-#   ./demo.sh lose-node       lose one of the two containers that take payments
-#   ./demo.sh lose-home       lose all payments; those of a second cluster go on (docker compose --profile peers up)
-#   ./demo.sh all             one after the other
+# Runs failure scenarios against the demo shop of docker-compose.yml. Each scenario prints its steps, places
+# orders, and fails if the shop does not behave as expected.
+#   ./demo.sh deny            deny calls from the API to payments, then allow them again
+#   ./demo.sh kill-leader     kill the Raft leader
+#   ./demo.sh servers-down    stop all servers for a while
+#   ./demo.sh rotate-ca       rotate the root certificate of the mesh
+#   ./demo.sh lose-node       kill one of the two payments containers
+#   ./demo.sh lose-home       kill both, and fail over to a second cluster (docker compose --profile peers up)
+#   ./demo.sh all             run all scenarios in sequence
 set -euo pipefail
 cd "$(dirname "$0")"
 
@@ -15,20 +15,20 @@ SHOP=${SHOP:-http://127.0.0.1:8080}
 API=${API:-http://127.0.0.1:8500}
 orders=$(mktemp)
 shopper=
-undo=   # what puts the shop in order if this ends early
+undo=   # command that restores the shop if this script exits early
 trap 'closed; rm -f "$orders"; [ -z "$undo" ] || { say "putting the shop in order"; $undo; }' EXIT
 
 say() { printf '\n==> %s\n' "$*"; }
 well() { printf '    ok: %s\n' "$*"; }
 die() { printf '    FAILED: %s\n' "$*" >&2; exit 1; }
 
-# The plugin, or the program of old.
+# Runs the Compose plugin, or falls back to the standalone docker-compose.
 compose() {
   if docker compose version >/dev/null 2>&1; then docker compose "$@"; else docker-compose "$@"; fi
 }
 quietly() { compose "$@" >/dev/null 2>&1 || die "docker compose $*"; }
 weft() { compose exec -T agent /weft "$@"; }
-# Status of an order, and what it was answered: all on one line.
+# Places an order, and prints the HTTP status and the response body on one line.
 order() {
   local answer
   answer=$(curl -s -m 15 -w ' %{http_code}' "$SHOP/order") || true
@@ -36,7 +36,8 @@ order() {
   echo
 }
 
-# until SECONDS COMMAND…: whether it came true in that time; $took says how long it needed.
+# until_true SECONDS COMMAND... retries the command until it succeeds or the time is up. On success, it sets $took
+# to the elapsed seconds.
 until_true() {
   local start=$SECONDS patience=$1; shift
   until "$@"; do
@@ -46,7 +47,7 @@ until_true() {
   took=$((SECONDS - start))
 }
 
-# Orders come in, one after the other, until `closed`.
+# Places orders continuously in the background until `closed` is called.
 open() {
   : >"$orders"
   while :; do order >>"$orders"; sleep 0.05; done &
@@ -76,7 +77,7 @@ servers_are_well() { curl -s -m 5 "$API/v1/operator/autopilot/health" | grep -q 
 payments() { curl -s -m 5 "$API/v1/health/service/payments?passing" | grep -o '"version": *"v[12]"' | sort -u | wc -l; }
 takers_are() { [ "$(payments)" = "$1" ]; }
 has_peer() { curl -s -m 5 "$API/v1/health/service/payments?peer=away&passing" | grep -q PeerName; }
-# The version of the payments may be a pattern.
+# is_paid_by PATTERN places an order, and succeeds if the payments version that handled it matches the glob PATTERN.
 is_paid_by() { [[ $(order) = 200*\"version\":\"$1\"* ]]; }
 
 deny() {

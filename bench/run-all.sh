@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
-# Runs the weft-bench and weft-sim commands of RESULTS.md, one after the other.
+# Runs the weft-bench and weft-sim commands of RESULTS.md in sequence.
 #   bench/run-all.sh PROGRAMS OUT [STEP...]
-# PROGRAMS has weft, weft-bench, weft-sim and examples/pair, as target/dist does. OUT must be on a real disk. It gets each
-# step's table as STEP.md and its progress as STEP.log. A step that fails does not stop the others.
+# PROGRAMS is a folder with weft, weft-bench, weft-sim and examples/pair, such as target/dist. OUT must be on a
+# real disk. Each step writes its table to OUT/STEP.md and its progress to OUT/STEP.log. A failed step does not
+# stop the others.
 set -euo pipefail
 # shellcheck source=../tools/lib.sh
 . "$(dirname "$0")/../tools/lib.sh"

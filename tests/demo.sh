@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
-# The demo as its users run it: the image, docker-compose.yml, and all that demo.sh promises.
-#   tests/demo.sh BUILD-FOLDER            where weft and weft-demo were built
-#   tests/demo.sh BUILD-FOLDER journey    of demo.sh, only `deny`
-# Nothing is pulled: a stand-in for the compiler takes the programs from BUILD-FOLDER.
-# It all runs in a docker and a network of its own, so that nothing stays and no running demo is in its way. Needs root.
+# Tests the demo as users run it: builds the image, starts docker-compose.yml, and runs the scenarios of demo.sh.
+#   tests/demo.sh BUILD-FOLDER            BUILD-FOLDER contains weft and weft-demo
+#   tests/demo.sh BUILD-FOLDER journey    runs only the scenario `deny`
+# No image is pulled: a stub of the compiler image copies the binaries from BUILD-FOLDER.
+# The test uses a private Docker daemon and network, so it leaves nothing behind and does not conflict with a
+# running demo. Needs root.
 set -Eeuo pipefail
 cd "$(dirname "$0")/.."
 . tools/lib.sh
@@ -17,7 +18,7 @@ fi
 docker_prepare
 
 BUILT=$(realpath "$1")
-IMAGE_REST_MAX_MIB=8   # the image without weft and the demo, whose size depends on the build
+IMAGE_REST_MAX_MIB=8   # limit for the image without weft's binaries, whose size depends on the build
 MEMORY_MAX_MIB=600
 place=$(mktemp -d)
 
@@ -46,7 +47,7 @@ image() {
   [ "$mib" -le $((programs + IMAGE_REST_MAX_MIB)) ] || die "besides its programs, the image may have $IMAGE_REST_MAX_MIB MiB"
 }
 
-# `12.5MiB / 23GiB` a line, as docker writes it.
+# Prints the total memory usage of all containers in MiB. Docker prints lines such as `12.5MiB / 23GiB`.
 memory_mib() {
   docker stats --no-stream --format '{{.MemUsage}}' |
     awk '{ mib = $1 + 0 } $1 ~ /GiB/ { mib *= 1024 } $1 ~ /KiB/ { mib /= 1024 } $1 ~ /[0-9]B/ { mib = 0 } { sum += mib } END { print int(sum) }'

@@ -1,12 +1,13 @@
 #!/usr/bin/env bash
-# Runs the Dockerfile's build commands on the files that .dockerignore admits. tests/demo.sh has only a stand-in for cargo, so it
-# misses a file that only the compiler needs. This machine's Rust takes the place of the base image: nothing is pulled.
-#   tests/dockerfile.sh       a whole release build; needs root or sudo for a Docker daemon of its own
+# Runs the Dockerfile's build commands on the files that .dockerignore allows. This detects missing source files,
+# which tests/demo.sh cannot do with its stub of cargo. This machine's Rust toolchain replaces the base image, so
+# nothing is pulled.
+#   tests/dockerfile.sh       runs a full release build; needs root or sudo for a private Docker daemon
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . tools/lib.sh
 
-# Docker itself selects the files, and writes them to stdout as a tar archive.
+# With the argument `context`, let Docker select the build context, and write it to stdout as a tar archive.
 if [ "${1:-}" = context ]; then
   . tools/docker.sh
   docker_prepare
@@ -30,14 +31,14 @@ commands=$(sed -n '/^COPY \. \.$/,/^FROM /s/^RUN //p' $DOCKERFILE)
 step "dockerfile: the context"
 mkdir "$work/source"
 as_root unshare --net --mount --pid --fork --kill-child --mount-proc tests/dockerfile.sh context | tar -C "$work/source" -x
-# Outside the sources, where rustup still finds it.
+# Put the toolchain file in the parent folder, where rustup finds it although it is not in the build context.
 cp rust-toolchain.toml "$work"
 cd "$work/source"
 
 step "dockerfile: $commands"
 env -u CARGO_TARGET_DIR WEFT_REVISION=$REVISION sh -ec "${commands% /out} ../out"
 
-# With only the libraries of the image.
+# Run in a chroot, so that only the libraries of the image are available.
 printed=$(as_root chroot "$work/out" /weft version)
 [[ $printed = *$REVISION* ]] || die "weft version lacks the revision $REVISION: $printed"
 [[ $(readelf --program-headers "$work/out/weft-cni") != *INTERP* ]] || die "the CNI plugin is not static"

@@ -31,7 +31,7 @@ main() {
   done
 }
 
-# Runs a command on the scenario's machine, after the words in `prefix`.
+# Runs a command on the scenario's machine, prefixed with the array `prefix`.
 on() { machine "$scenario" "${prefix[@]}" "$@"; }
 
 # expect DESCRIPTION COMMAND...
@@ -50,7 +50,7 @@ print_logs() {
   esac
 }
 
-# prints PATTERN COMMAND...: the command succeeds on the machine, and its output matches.
+# prints PATTERN COMMAND... checks that the command succeeds on the machine and that its output matches PATTERN.
 prints() {
   local output status=0
   output=$(on "${@:2}" 2>&1) || status=$?
@@ -58,10 +58,10 @@ prints() {
   [ "$status" = 0 ] && grep -qE -- "$1" <<<"$output"
 }
 
-# is_silent COMMAND...: the command succeeds on the machine without output.
+# is_silent COMMAND... checks that the command succeeds on the machine and prints nothing.
 is_silent() { on "$@" 2>&1 | diff /dev/null -; }
 
-# eventually COMMAND... waits for an asynchronous result. The last attempt shows its output.
+# eventually COMMAND... retries the command for 30 seconds. If it still fails, a last attempt shows its output.
 eventually() { wait_for 30 "$@" || "$@"; }
 
 services_config() {
@@ -90,14 +90,15 @@ check_server() {
   expect "a mesh call succeeds" eventually mesh_call
 }
 
-# The separate proxy process needs /proc and /dev/null.
+# Run the proxies in the agent's process, because a separate proxy process needs /proc and /dev/null.
 test_empty_root() { check_static_programs true 'proxy { in_process = true }'; }
 
 test_container_root() {
   check_static_programs 'mkdir proc dev && mount -t proc proc proc && cp -a /dev/{null,zero,random,urandom} dev'
 }
 
-# check_static_programs SETUP [SETTINGS]: the shell command SETUP runs in the root's folder, in the machine's namespaces.
+# check_static_programs SETUP [SETTINGS] tests the static binaries in a chroot. The shell command SETUP first
+# prepares the root folder, inside the machine's namespaces.
 check_static_programs() {
   local root=$MACHINES/$scenario
   mkdir -p "$root/bin"
@@ -141,7 +142,8 @@ test_debian_11() {
   check_units
 }
 
-# Debian 11 is the oldest release on Debian's regular mirrors, so systemd 247 runs the units as 239 would interpret them.
+# Emulates systemd 239 by running downgraded units on systemd 247. Debian's regular mirrors have no release older
+# than 11.
 test_systemd_239() {
   install_package 10.77.0.12
   mkdir "$MACHINES/units"
@@ -200,7 +202,7 @@ END
   expect "the agent restarts" on systemctl restart weft
   check_server 53
   expect "the proxy process has not restarted" test "$(main_pid weft-proxy)" = "$proxy"
-  # A new copy of the program counts as an upgrade: a new proxy process takes over, and reports itself with MAINPID=.
+  # Reinstalling the binary counts as an upgrade, so a new proxy process takes over and sends MAINPID= to systemd.
   expect "apt reinstalls the package" on apt-get install -y --reinstall ./weft.deb
   expect "the main process of weft-proxy.service changes" eventually has_other_main_pid weft-proxy "$proxy"
   expect "the previous proxy process exits" eventually on test ! -e "/proc/$proxy"
@@ -221,7 +223,8 @@ END
   expect "the configuration and the state are deleted" on test ! -e /etc/weft.d -a ! -e /var/lib/weft
 }
 
-# check_sandbox UNIT inspects the protections that replace newer directives on systemd 239.
+# check_sandbox UNIT checks the sandbox settings that must be in effect even without the directives that systemd
+# 239 lacks.
 check_sandbox() {
   local process
   process=/proc/$(main_pid "$1")

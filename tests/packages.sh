@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# The packages on a Debian 12 that runs systemd: made, looked at by lintian, installed, upgraded while calls go through the
-# mesh, removed, purged. Needs root; makes the root of that Debian once (tools/machines.sh).
+# Tests the packages on Debian 12 with systemd. Builds and lints the deb, installs it, upgrades it under mesh
+# traffic, and removes and purges it. Needs root. The first run creates the Debian root file system (see
+# tools/machines.sh).
 #   tests/packages.sh target/debug
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -12,13 +13,13 @@ need_deb lintian:lintian rpm:rpm
 
 packages=$MACHINES/packages
 on() { machine one "$@"; }
-# expect WHAT COMMAND...: what must hold now.
+# expect DESCRIPTION COMMAND... checks that the command succeeds.
 expect() {
   local what=$1; shift
   "$@" >"$MACHINES/said" 2>&1 || die "$what: '$*' failed: $(tail -20 "$MACHINES/said")"
   echo "ok: $what"
 }
-# expect_text TEXT WHAT COMMAND...: the command prints exactly that.
+# expect_text TEXT DESCRIPTION COMMAND... checks that the command prints exactly TEXT.
 expect_text() {
   local text=$1 what=$2 said; shift 2
   said=$("$@" 2>&1) || true
@@ -26,11 +27,12 @@ expect_text() {
   echo "ok: $what"
 }
 
-# The Nth block of the guide for somebody at the machine.
+# guide N prints the Nth `sh machine` code block of the installation guide.
 guide() {
   awk -v n="$1" '/^```/ { if (inside) inside = 0; else if (/^```sh machine/) inside = ++seen; next } inside == n' docs/src/how-to/install.md
 }
-# Not `grep -q`: it stops reading at the first match, and the command's next line of output would end the command.
+# says PATTERN COMMAND... checks the command's output. It avoids `grep -q`, whose early exit could kill the
+# command with SIGPIPE.
 says() { "${@:2}" 2>&1 | grep -- "$1" >/dev/null; }
 
 step "packages are made"
@@ -41,7 +43,7 @@ expect "lintian finds no error, and no warning without a reason" \
 
 step "installed"
 machine_up one 10.77.0.11
-cp -r "$packages" "$MACHINES/debian/packages"   # below what the machine writes
+cp -r "$packages" "$MACHINES/debian/packages"   # into the lower layer of the machine's overlay
 on sh -c 'cp /packages/old/*.deb weft.deb'
 expect "apt installs it, as the guide says" on bash -ec "$(guide 1)"
 expect_text weft "the user is there" on id -un weft
@@ -78,7 +80,7 @@ on python3 -m http.server 9090 --bind 127.0.0.1 --directory site >/dev/null 2>&1
 expect "weft takes its services" on systemctl reload weft
 expect "web reaches db" wait_for 30 on curl -sf -m 2 http://127.0.0.1:5000/small
 agent=$(on systemctl show --value -p MainPID weft)
-# One call that is read slowly until the upgrade has ended, however long that takes, and many short ones.
+# Start one download that is read slowly until the upgrade has finished, and a loop of short calls.
 slowly='until [ -e upgraded ]; do dd bs=10K count=1 iflag=fullblock status=none; sleep 0.1; done'
 on bash -o pipefail -c "curl -sS http://127.0.0.1:5000/large | { $slowly; cat; } >fetched" &
 long=$!
@@ -88,7 +90,7 @@ expect "the long call has begun" wait_for 30 on test -s fetched
 expect "apt upgrades it" on sh -c 'apt-get install -y /packages/new/*.deb'
 expect "weft runs after it" wait_for 30 on curl -sf http://127.0.0.1:8500/v1/health/service/db?passing
 [ "$agent" != "$(on systemctl show --value -p MainPID weft)" ] || die "the agent was not restarted by the upgrade"
-# The buffers on the way hold far less than the other half.
+# Check that the download is still in progress. The socket buffers hold far less than the remaining 50 MB.
 [ "$(on stat -c %s fetched)" -lt 50000000 ] || die "the long call was nearly over before the upgrade was: this test shows nothing"
 on touch upgraded
 expect "a call that was open ends well" wait $long

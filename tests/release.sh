@@ -20,7 +20,7 @@ trap 'echo "error: line $LINENO: $BASH_COMMAND" >&2' ERR
 docker_prepare
 unset "${!DOCKER_@}"
 checkout=$PWD
-# In memory, and gone with the mount namespace.
+# This folder is on a tmpfs, which disappears with the mount namespace.
 work=/var/lib/release
 install -d -m755 $work
 cd $work
@@ -50,19 +50,19 @@ main() {
   check_refused_programs
 }
 
-# expect WHAT EXPECTED FOUND
+# expect DESCRIPTION EXPECTED FOUND
 expect() {
   [[ -n $2 && $3 = "$2" ]] || die "$1: expected '$2', found '$3'"
   echo "ok: $1"
 }
 
-# expect_in WHAT PART TEXT
+# expect_in DESCRIPTION SUBSTRING TEXT
 expect_in() {
   [[ -n $2 && $3 = *"$2"* ]] || die "$1: '$2' is not in '$3'"
   echo "ok: $1"
 }
 
-# expect_match WHAT REGULAR-EXPRESSION TEXT
+# expect_match DESCRIPTION REGULAR-EXPRESSION TEXT
 expect_match() {
   [[ $3 =~ $2 ]] || die "$1: '$3' does not match '$2'"
   echo "ok: $1"
@@ -70,8 +70,9 @@ expect_match() {
 
 without_root() { setpriv --reuid=65534 --regid=65534 --clear-groups env -i PATH=/usr/bin:/bin:/usr/sbin "$@"; }
 
-# run_as ARCHITECTURE COMMAND... without root. weft starts itself, so the kernel must start qemu. The handler is registered in a new
-# user namespace, which has its own binfmt_misc.
+# run_as ARCHITECTURE COMMAND... runs a command without root, under qemu if necessary. weft re-executes itself, so
+# qemu must be a binfmt_misc handler. The handler is registered in a new user namespace, which has a private
+# binfmt_misc.
 run_as() {
   if [ "$1" = "$host" ]; then without_root "${@:2}"; return; fi
   # shellcheck disable=SC2016  # for the inner shell
@@ -91,7 +92,7 @@ expect_static() {
     "$(readelf --wide --program-headers "$2" | awk '$1 == "LOAD" { print $NF }' | sort -u)"
 }
 
-# tarball_digest ARCHITECTURE
+# tarball_digest ARCHITECTURE prints the SHA-256 of the weft binary in the unpacked tarball.
 tarball_digest() { sha256sum "weft-$version-linux-$1/weft" | cut -d' ' -f1; }
 
 check_checksums() {
@@ -103,7 +104,7 @@ check_checksums() {
   cmp "$checkout/tools/install.sh" "$out/install.sh"
 }
 
-# check_tarball ARCHITECTURE leaves the files unpacked.
+# check_tarball ARCHITECTURE unpacks and checks the tarball. Later checks use the unpacked files.
 check_tarball() {
   local folder=weft-$version-linux-$1 file printed tried
   step "release: tarball for $1"
@@ -118,7 +119,7 @@ check_tarball() {
   printed=$(run_as "$1" "$folder/weft" version)
   expect_in "weft prints its version" "weft v$version" "$printed"
   expect_in "weft prints its commit" "$commit" "$printed"
-  # An empty folder hides the checkout.
+  # Hide the checkout under an empty tmpfs, so that try.sh cannot depend on it.
   mount -t tmpfs none "$checkout"
   tried=$(run_as "$1" timeout 600 "$folder/try.sh" --once 2>&1) || die "try.sh has failed: $tried"
   umount "$checkout"
@@ -149,7 +150,7 @@ check_rpm() {
   step "release: rpm for $1"
   "${rpm[@]}" --checksig "$package"
   expect "the name, version and architecture" "weft $version $machine" "$(query '%{NAME} %{VERSION} %{ARCH}')"
-  # rpm 4.14 has these three features, and a package in the format of rpm 6 would require others.
+  # rpm 4.14 supports these three rpmlib features. A package in the rpm 6 format would require more.
   expect "the requirements are systemd, a shell and features of rpm 4.14" \
     "/bin/sh config(weft) rpmlib(CompressedFileNames) rpmlib(FileDigests) rpmlib(PayloadFilesHavePrefix) systemd" \
     "$(query '[%{REQUIRENAME}\n]' | LC_ALL=C sort -u | xargs)"
@@ -159,7 +160,8 @@ check_rpm() {
   expect_in "the rpm has the notices" /usr/share/licenses/weft/NOTICE "$(query '[%{FILENAMES}\n]')"
 }
 
-# Fills in the templates of Cargo.toml as cargo-binstall documents it. A Mac builds the tarball for macOS, so only its name is checked.
+# Checks the cargo-binstall templates in Cargo.toml by expanding them as documented. The macOS tarball is built on
+# a Mac, so only its name is checked.
 check_binstall() {
   local templates target file program platform
   step "release: cargo binstall"
@@ -198,7 +200,7 @@ check_chart() {
   expect_in "the chart has the CRDs" CustomResourceDefinition "$manifests"
 }
 
-# Leaves each architecture's images in Docker as IMAGE:ARCHITECTURE.
+# Loads the images into Docker and tests them. They remain tagged as IMAGE:ARCHITECTURE for later checks.
 check_docker() {
   local architecture target image server
   step "release: images in Docker"
@@ -230,7 +232,7 @@ check_docker() {
   docker rm --force "$server" >/dev/null
 }
 
-# settings IMAGE
+# settings IMAGE prints the image's runtime configuration.
 settings() {
   docker image inspect "$1" --format \
     '{{with .Config}}{{.User}} {{.Entrypoint}} {{.Cmd}} {{.Volumes}} {{.Env}} {{.WorkingDir}} {{.ExposedPorts}} {{.StopSignal}}{{end}}'
@@ -265,7 +267,8 @@ start_containerd() {
   expect "an import selects this machine's architecture" "$host" "$(program_architecture imported/weft)"
 }
 
-# check_selected_image ARCHITECTURE pulls as a node of that architecture would, and mounts the files at root-ARCHITECTURE.
+# check_selected_image ARCHITECTURE pulls the image for that architecture, and mounts its files at
+# root-ARCHITECTURE.
 check_selected_image() {
   local image
   step "release: a pull for $1"
@@ -273,13 +276,13 @@ check_selected_image() {
     expect "skopeo selects the $image that Docker has loaded" "$(docker image inspect --format '{{.Id}}' "$image:$1")" \
       "sha256:$(skopeo --override-arch "$1" inspect --raw --config --tls-verify=false "docker://$REGISTRY/$image:$version" | sha256sum | cut -d' ' -f1)"
   done
-  # An empty namespace has no content of an earlier pull.
+  # Use a new containerd namespace, so that no content of an earlier pull is reused.
   ctr --namespace "$1" images pull --plain-http --platform "linux/$1" "$REGISTRY/weft:$version" >/dev/null
   mkdir "root-$1"
   ctr --namespace "$1" images mount --platform "linux/$1" "$REGISTRY/weft:$version" "root-$1" >/dev/null
 }
 
-# check_image_programs ARCHITECTURE with only the libraries of the image.
+# check_image_programs ARCHITECTURE runs the image's binaries with only the image's libraries.
 check_image_programs() {
   local program in_image=(run_as "$1" env CNI_COMMAND=VERSION LD_BIND_NOW=1 unshare --user --map-root-user --root="root-$1")
   for program in weft weft-demo weft-kubernetes weft-cni; do expect_static "$1" "root-$1/$program"; done
@@ -307,7 +310,8 @@ check_refused_programs() {
   expect_refusal "a dynamically linked program" "$work/root-arm64/usr/sbin/nft" "weft-cni is not static"
 }
 
-# expect_refusal WHAT PROGRAM MESSAGE, with PROGRAM in the place of the CNI plugin for arm64.
+# expect_refusal DESCRIPTION PROGRAM MESSAGE checks that release.sh fails with MESSAGE if PROGRAM replaces the
+# arm64 CNI plugin.
 expect_refusal() {
   local printed
   ln -sf "$2" programs/arm64/weft-cni

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Tests how tools/test.sh records and resumes the long tier. The real runner runs stand-in stages in temporary repositories.
+# Tests how tools/test.sh records and resumes the long tier. The real runner runs stub stages in temporary
+# repositories.
 #   tests/runner.sh [CASE...]
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -15,7 +16,8 @@ export GIT_{AUTHOR,COMMITTER}_NAME=test GIT_{AUTHOR,COMMITTER}_EMAIL=test@exampl
 
 ALL="first install package second third"
 
-# Creates a repository and changes to it. The stages log their names in $STATE, and run the hooks that a case puts there.
+# Creates a repository and changes into it. Its stub stages log their names in $STATE, and run the hooks that a
+# test case has written there.
 create_repository() {
   export STATE=$WORK/$1/state
   mkdir -p "$STATE" "$WORK/$1/repository/tools"
@@ -58,12 +60,13 @@ fail() {
   die "$*"
 }
 
-# same_words WHAT ACTUAL EXPECTED ignores the order, because stages run concurrently.
+# same_words DESCRIPTION ACTUAL EXPECTED compares two lists in any order, because stages run concurrently.
 same_words() {
   [ "$(xargs -n 1 <<<"$2" | sort)" = "$(xargs -n 1 <<<"$3" | sort)" ] || fail "$1: got '$(xargs <<<"$2")', expected '$3'"
 }
 
-# expect_run CODE STAGES ARGUMENT... checks the runner's exit code, and the stages that have run apart from the build.
+# expect_run CODE STAGES ARGUMENT... runs the runner, and checks its exit code and which stages ran. Build stages
+# are ignored.
 expect_run() {
   local code=0
   : >"$STATE/ran" 2>"$STATE/installed"
@@ -92,7 +95,8 @@ start_until() {
   remove_hooks
 }
 
-# stop_with SIGNAL waits until the stages have ended too, which releases the lock.
+# stop_with SIGNAL signals the runner's process group, and waits until all stages have exited and the lock is
+# released.
 stop_with() {
   kill "-$1" -- "-$runner"
   ! wait "$runner" 2>/dev/null || fail "the runner has exited with 0 after SIG$1"
@@ -186,7 +190,7 @@ case_commit_during_a_run_is_not_credited() {
 }
 
 case_reverted_change_is_not_credited() {
-  # The time stamps of a file system may be coarser than the duration of this case.
+  # Backdate the file, because file timestamps may be too coarse to reveal a change within this test.
   touch --date=yesterday source
   hook first 'echo change >>source; git checkout --quiet source'
   expect_run 0 first first
@@ -258,7 +262,8 @@ case_other_tiers_ignore_the_record() {
   expect_run 0 "journey third" system
 }
 
-# An undeclared consumer in the real tools/stages.sh could be credited with the program of another commit.
+# Checks that tools/stages.sh declares every stage that uses the installed binary. An undeclared stage could be
+# recorded as passed after testing the binary of another commit.
 case_real_declarations_are_complete() {
   local stage producer
   cd "$SOURCE"
@@ -276,7 +281,8 @@ case_real_declarations_are_complete() {
   done
 }
 
-# A shell cannot restore a signal that its caller ignores, as it does for SIGINT after a plain `&`.
+# Re-execute with the default SIGINT action. A background job starts with SIGINT ignored, and a shell cannot undo
+# that.
 if [ -n "$(trap -p INT)" ]; then
   rm -r "$WORK"
   exec env --default-signal=INT tests/runner.sh "$@"

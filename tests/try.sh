@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# The README's first command, while another agent has the port that it would take. Then checks the clean-up after a signal.
+# Runs tools/try.sh while another agent occupies the default ports. Then checks that the script cleans up after a
+# signal.
 #   tests/try.sh WEFT
-#   tests/try.sh --busybox WEFT   as on Alpine: the script gets only BusyBox's shell and applets
+#   tests/try.sh --busybox WEFT   gives the script only BusyBox's shell and applets, as on Alpine
 set -euo pipefail
 busybox=false
 [ "${1:-}" != --busybox ] || { busybox=true; shift; }
@@ -16,7 +17,8 @@ read -r http next_http dns rpc lan wan < <("$weft-demo" free-ports 8500 8500 860
 work=$(mktemp -d)
 trap 'kill $(jobs -p) 2>/dev/null || true; wait; rm -rf "$work"' EXIT
 
-# The layout of a release's tarball, in a path with a space, and started through a relative symbolic link.
+# Recreate the layout of a release tarball in a path with a space. The script is started through a relative
+# symbolic link.
 mkdir "$work/unpacked release" "$work/temporary files"
 cp tools/try.sh "$work/unpacked release"
 printf '#!/usr/bin/env sh\nexec %q "$@"\n' "$weft" >"$work/unpacked release/weft"
@@ -41,7 +43,8 @@ launcher+=("TMPDIR=$work/temporary files" "CONSUL_HTTP_ADDR=127.0.0.1:$http" {CO
 # other_has PATH JSON
 other_has() { [ "$("$weft-demo" get "http://127.0.0.1:$http/v1/$1" | tail -n +2 | tr -d ' \n')" = "$2" ]; }
 
-# expect_clean EVENT: the script has left no file, and no process. Its processes are those that have its TMPDIR.
+# expect_clean EVENT checks that the script has left no files or processes. Its processes are identified by their
+# TMPDIR.
 expect_clean() {
   local files processes
   files=$(ls -A "$work/temporary files")
@@ -62,7 +65,7 @@ mkfifo "$work/output"
 for signal in "${signals[@]}"; do
   "${launcher[@]}" "${shell[@]}" "$work/link" >"$work/output" &
   script=$!
-  # The pipe stays open until the script has ended, which would otherwise get SIGPIPE first.
+  # Keep the pipe open until the script has exited. Otherwise, SIGPIPE could arrive before the signal under test.
   {
     grep -q "find each other" || die "tools/try.sh has not started the services"
     kill -s "$signal" "$script"

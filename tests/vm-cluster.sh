@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Tests `weft setup` and the tutorial for virtual machines on seven machines that have only the program. Needs root:
+# Tests `weft setup` and the tutorial for virtual machines on seven machines that have only the weft binary. Needs
+# root.
 #   examples/vm-cluster/local.sh --empty target/debug "$PWD/tests/vm-cluster.sh"
 set -euo pipefail
 tree=$(cd "$(dirname "$0")/.." && pwd)
@@ -33,7 +34,7 @@ operator() { on 11 WEFT_HTTP_TOKEN_FILE=first.token weft "$@"; }
 
 visit() { curl -sS --fail --max-time 5 --cacert mesh-ca.pem --resolve shop.example:8443:10.0.0.24 https://shop.example:8443/; }
 
-# prints PATTERN COMMAND... ignores the exit code, and leaves it in `status`.
+# prints PATTERN COMMAND... succeeds if the command's output matches PATTERN. It stores the exit code in `status`.
 prints() {
   status=0
   output=$("${@:2}" 2>&1) || status=$?
@@ -54,7 +55,7 @@ eventually() {
   echo "ok: $1"
 }
 
-# guide HEADING prints the commands of that section of the guide's page on systemd.
+# guide HEADING prints the commands in that section of docs/src/how-to/systemd.md.
 # shellcheck disable=SC2016  # the backticks are Markdown
 guide() { sed -n "/^## $1/,/^## /p" "$tree/docs/src/how-to/systemd.md" | sed -n '/^```bash$/,/^```$/{/^```/!p}'; }
 

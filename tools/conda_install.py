@@ -1,4 +1,4 @@
-"""Installs a package of conda-forge, with all that it needs, into a folder of its own. For machines without micromamba.
+"""Installs a conda-forge package and its dependencies into a folder, on machines without micromamba.
 
 conda_install.py FOLDER NAME=VERSION
 """
@@ -9,7 +9,7 @@ import sys
 
 
 async def install(folder: str, package: str) -> None:
-    # By name, because it is installed only where this script runs, and not where types are checked.
+    # Import dynamically, because rattler is not installed in the environment in which mypy runs.
     rattler = importlib.import_module("rattler")
     records = await rattler.solve(["conda-forge"], [package], virtual_packages=rattler.VirtualPackage.detect())
     await rattler.install(records, folder, show_progress=False)

@@ -11,13 +11,15 @@ cd "$(dirname "$0")/.."
 ZIG=ziglang==0.15.2
 ZIGBUILD=cargo-zigbuild==0.24.1
 
-# set_for_target NAME VALUE sets cargo's `target.TARGET.NAME`. Build scripts and macros run on the host, and do not get it.
+# set_for_target NAME VALUE sets cargo's `target.TARGET.NAME`. The setting does not affect build scripts and proc
+# macros.
 set_for_target() {
   local name=CARGO_TARGET_${target//-/_}_$1
   export "${name^^}=$2"
 }
 
-# Builds the standard library once, unless the toolchain already has it for the target. Adds the flag that selects it.
+# Builds and caches the standard library if the toolchain lacks it for the target, and adds `--sysroot` to
+# `flags`.
 need_standard_library() {
   [ ! -d "$(rustc --print target-libdir --target "$target")" ] || return 0
   local version sysroot
@@ -37,7 +39,7 @@ build_standard_library() {
   need_conda rust-src "$1"
   echo "building the standard library for $target once into $TOOLS_DIR"
   rm -rf "$work"
-  # The shared library is not used, and linking it for macOS would need Apple's SDK.
+  # Build only the rlib. The shared library is not used, and linking it for macOS would need Apple's SDK.
   sed -i 's/^crate-type = .*/crate-type = ["rlib"]/' "$sources/std/Cargo.toml"
   # The metadata keeps these crates' symbols distinct from those of the same crates in weft's own dependencies.
   RUSTC_BOOTSTRAP=1 __CARGO_DEFAULT_LIB_METADATA=stable RUSTFLAGS=-Zforce-unstable-if-unmarked \
@@ -49,7 +51,7 @@ build_standard_library() {
   rm -rf "$work"
 }
 
-# Zig compiles the C libraries, and provides musl and the linker.
+# Runs cargo for a musl target. Zig compiles the C libraries, and provides musl and the linker.
 run_for_musl() {
   need_pip $ZIG >&2
   need_pip $ZIGBUILD >&2
@@ -60,12 +62,14 @@ run_for_musl() {
     need_deb "qemu-${target%%-*}-static:qemu-user-static" >&2
     set_for_target RUNNER "qemu-${target%%-*}-static"
   fi
-  # Zig would remove the names of functions together with the debug information. The release scripts remove only the latter.
+  # Disable stripping, because Zig would remove the symbol table too. The release scripts strip only the debug
+  # information.
   local keep_symbols=(--config 'profile.dist.package.weft.strip="none"')
   MALLOC_CONF=${MALLOC_CONF:-thp:always,metadata_thp:always} exec cargo-zigbuild "$1" --target "$target" "${keep_symbols[@]}" "${@:2}"
 }
 
-# Checking types needs no C library, so the build scripts that compile C for the target are replaced by their results.
+# Runs `cargo check` or `cargo clippy` for macOS. Neither needs C libraries, so tools/macos-check.toml overrides
+# the build scripts that compile C.
 run_for_macos() {
   [[ $1 =~ ^(check|clippy)$ ]] || die "only check and clippy work for $target on Linux; build on a Mac"
   set_for_target RUSTFLAGS "${flags[*]}"

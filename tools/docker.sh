@@ -1,19 +1,22 @@
 # shellcheck shell=bash
-# A Docker daemon of a test's own. Sourced in network, mount and process namespaces that end with the test; needs root.
+# Functions that run a private Docker daemon for a test. Source this file as root, in network, mount and PID
+# namespaces that end with the test.
 
-# The client that came with the daemon: a newer one wants plugins to build with.
-# DOCKER_BIN names a folder with another version of both, such as that of setup-docker.sh.
+# Prefer the Docker client that was packaged with the daemon, because newer clients need a plugin to build images.
+# DOCKER_BIN selects a folder with another client and daemon, such as the folder that setup-docker.sh prints.
 PATH=${DOCKER_BIN:+$DOCKER_BIN:}/usr/bin:$PATH:/usr/sbin:/sbin
 DOCKER_TOOLS=$(dirname "$(realpath "${BASH_SOURCE[0]}")")
 
-# docker_prepare gives this mount namespace a /run and a /var/lib of its own, so that Docker has its usual paths.
+# docker_prepare mounts a private /run and /var/lib, so that Docker can use its default paths.
 docker_prepare() {
   ip link set lo up
-  # An earlier `ip netns` leaves this mount. Docker finds it even below the new /run, and refuses it while it is private.
+  # An earlier `ip netns` may have left this mount. Docker sees it even under the new /run, and rejects it unless
+  # it is shared.
   ! mountpoint -q /run/netns || mount --make-shared /run/netns
   mount -t tmpfs none /run
   mount -t tmpfs none /var/lib
-  # As under systemd: the namespaces of new containers appear in the helper's container.
+  # Make /run shared, as systemd does, so that the namespaces of new containers are visible in the capture
+  # helper's container.
   mount --make-rshared /run
 }
 
@@ -28,7 +31,7 @@ docker_start() {
   return 1
 }
 
-# docker_weft_image BUILD-FOLDER builds the image `weft` from programs that are built already. Nothing is pulled.
+# docker_weft_image BUILD-FOLDER builds the image `weft` from prebuilt binaries. Nothing is pulled.
 docker_weft_image() {
   local files
   files=$(mktemp -d -p /var/lib)
@@ -38,8 +41,8 @@ docker_weft_image() {
   DOCKER_BUILDKIT=1 docker build --quiet --build-arg BUILT=weft-built -f "$DOCKER_TOOLS/../deploy/image/Dockerfile" -t weft "$DOCKER_TOOLS/../deploy/image" >/dev/null
 }
 
-# docker_compiler_image BUILD-FOLDER makes a stand-in for the image that compiles weft. Its cargo checks that the sources of all crates
-# are there, and then copies the programs that are built already.
+# docker_compiler_image BUILD-FOLDER creates a stub of the image that compiles weft. Its fake cargo checks that
+# the manifests of all crates are present, and then links the prebuilt binaries into target/dist.
 docker_compiler_image() {
   local files
   files=$(mktemp -d -p /var/lib)
@@ -58,7 +61,7 @@ END
   rm -rf "$files"
 }
 
-# docker_copy_programs FOLDER PROGRAM... with their libraries.
+# docker_copy_programs FOLDER PROGRAM... copies programs and their shared libraries into FOLDER.
 docker_copy_programs() {
   local program library
   for program in "${@:2}"; do
@@ -67,8 +70,8 @@ docker_copy_programs() {
   done
 }
 
-# docker_application_images makes `nginx`, `redis` and `python` from Debian's programs, with the ports, commands and stop signals of
-# the public images.
+# docker_application_images builds the images `nginx`, `redis` and `python` from Debian's binaries. They have the
+# ports, commands and stop signals of the public images.
 docker_application_images() {
   local files
   files=$(mktemp -d -p /var/lib)

@@ -1,15 +1,15 @@
 #!/usr/bin/env python3
-"""Runs the fuzz targets in fuzz/, and reduces their corpora.
+"""Runs the fuzz targets in fuzz/, and minimizes their corpora.
 
     tools/fuzz.py                            every target for an hour, one after the other
     tools/fuzz.py --minutes 5 hcl filter     only these targets
     tools/fuzz.py --jobs 4 -o json           four targets at a time; the result as JSON
-    tools/fuzz.py --minutes 2 --until 60     turns of at most two minutes, until every target has had an hour of CPU time
+    tools/fuzz.py --minutes 2 --until 60     runs of at most two minutes, until every target has had an hour of CPU time
 
-fuzz/totals.json adds up the CPU time and the inputs of all runs, so that a long search can be interrupted and continued.
-A few inputs that reach more code are packed into fuzz/corpus/TARGET/generated.tar, and those that are no longer needed are
-removed. The other files there are kept. All inputs that were found stay in fuzz/found/TARGET for the next run.
-Inputs that break a check are in fuzz/artifacts/TARGET, and the exit code is 1.
+fuzz/totals.json accumulates the CPU time and the number of inputs of all runs, so that fuzzing can be resumed.
+A minimal set of inputs that add coverage replaces fuzz/corpus/TARGET/generated.tar. The other files in that
+folder are kept. All discovered inputs stay in fuzz/found/TARGET for the next run.
+Inputs that fail a check are saved in fuzz/artifacts/TARGET, and the exit code is then 1.
 
 Needs a C++ compiler, but neither cargo-fuzz nor a nightly toolchain.
 """
@@ -42,8 +42,8 @@ INPUT_BYTES_MAX = 4096
 INPUTS_MAX = 200
 CORPUS_BYTES_MAX = 96 << 10
 FAILURES_MAX = 5
-"""A target ends after so many failures: it would repeat them for the rest of its time."""
-# What cargo-fuzz sets, without a sanitizer: weft has almost no unsafe code.
+"""Number of failures after which a target is stopped, because it would keep repeating them."""
+# The compiler flags that cargo-fuzz uses, except for the sanitizer, because weft has almost no unsafe code.
 INSTRUMENTATION = [
     "--cfg=fuzzing",
     "-Cpasses=sancov-module",
@@ -52,11 +52,12 @@ INSTRUMENTATION = [
     "-Cllvm-args=-sanitizer-coverage-pc-table",
     "-Cllvm-args=-sanitizer-coverage-trace-compares",
 ]
-# For each input: memory in MiB, seconds, bytes. An input takes longer on a busy machine, so `is_slow` measures the slow ones.
+# Limits on the memory, time and size of each input. A busy machine can cause timeouts, so `is_slow` rechecks slow
+# inputs.
 LIMITS = ["-rss_limit_mb=512", "-timeout=30", f"-max_len={INPUT_BYTES_MAX}"]
 CPU_SECONDS_MAX = 1
 MERGE_MIB_MAX = 4096
-"""The reduction of a corpus keeps the coverage of all inputs in memory."""
+"""Memory limit for minimizing a corpus, which keeps the coverage of all inputs in memory."""
 MESSAGE_CHARACTERS_MAX = 4000
 EXECUTED = re.compile(r"^stat::number_of_executed_units:\s*(\d+)", re.MULTILINE)
 WRITTEN = re.compile(r"Test unit written to (\S+)")
@@ -77,7 +78,7 @@ class TargetResult:
 
 
 class Totals:
-    """The sums of all runs by target, and the choice of the next target. Threads share it."""
+    """Accumulates the totals of each target, and schedules the next target. Thread-safe."""
 
     def __init__(self) -> None:
         self.rows: dict[str, dict[str, int]] = json.loads(TOTALS.read_text()) if TOTALS.exists() else {}
@@ -89,7 +90,9 @@ class Totals:
         return self.rows.get(target, {}).get("cpu_seconds", 0)
 
     def take(self, targets: list[str], until_minutes: float) -> str | None:
-        """The free target with the least CPU time; None if all have reached `until_minutes`."""
+        """Claims the idle target with the least CPU time. Returns None if all idle targets have reached
+        `until_minutes`.
+        """
         with self.lock:
             free = [(self.cpu_seconds(name), name) for name in targets if name not in self.taken]
             if not free or min(free)[0] >= until_minutes * 60:
@@ -98,7 +101,7 @@ class Totals:
             return min(free)[1]
 
     def add(self, result: TargetResult) -> None:
-        """Saves a result. A target with findings gets no further turn: it would repeat them."""
+        """Saves a result. A target with findings is not scheduled again, because it would repeat them."""
         with self.lock:
             row = self.rows.setdefault(result.target, {"cpu_seconds": 0, "runs": 0})
             row["cpu_seconds"] += result.cpu_seconds
@@ -113,7 +116,7 @@ def build(targets: list[str]) -> dict[str, Path]:
     """Builds the targets and returns their programs."""
     version = subprocess.run(["rustc", "-vV"], check=True, capture_output=True, text=True).stdout
     host = next(line.removeprefix("host: ") for line in version.splitlines() if line.startswith("host: "))
-    # The versions of dependencies that weft itself uses.
+    # Use the same dependency versions as the main workspace.
     shutil.copyfile(ROOT / "Cargo.lock", FUZZ / "Cargo.lock")
     # With --target, build scripts and macros are built without the instrumentation.
     command = ["cargo", "build", "--release", "--quiet", "--target", host, "--message-format=json-render-diagnostics"]
@@ -135,12 +138,12 @@ def process_cpu_seconds(pid: int) -> float:
 
 
 def run_fuzzer(command: list[str], environment: dict[str, str], cpu_seconds_max: float) -> tuple[bool, str, float]:
-    """Whether the fuzzer has ended regularly, its output, and its CPU time in seconds."""
+    """Runs the fuzzer. Returns whether it exited normally, its output, and its CPU time in seconds."""
     with tempfile.TemporaryFile("w+", errors="replace") as output:
         with subprocess.Popen(command, env=environment, stdout=output, stderr=subprocess.STDOUT) as process:
             while not (ended := os.wait4(process.pid, os.WNOHANG))[0]:
-                # libFuzzer's own limit is elapsed time, of which a busy machine gives it only a part. It ends regularly on this
-                # signal, once it has had the time to install its handler.
+                # Enforce the CPU time limit here, because libFuzzer only limits wall-clock time. SIGUSR1 makes
+                # libFuzzer exit normally. The minimum of one second lets it install its signal handler first.
                 if process_cpu_seconds(process.pid) >= max(cpu_seconds_max, 1):
                     os.kill(process.pid, signal.SIGUSR1)
                 time.sleep(0.5)
@@ -151,7 +154,7 @@ def run_fuzzer(command: list[str], environment: dict[str, str], cpu_seconds_max:
 
 
 def run_target(target: str, program: Path, minutes: float, cpu_seconds_max: float) -> TargetResult:
-    """Runs a target until its elapsed time or its CPU time is over, then reduces its corpus."""
+    """Runs a target until it reaches its wall-clock or CPU time limit, then minimizes its corpus."""
     corpus = FUZZ / "corpus" / target
     artifacts = FUZZ / "artifacts" / target
     found = FUZZ / "found" / target
@@ -181,7 +184,7 @@ def run_target(target: str, program: Path, minutes: float, cpu_seconds_max: floa
                     findings.add(path.name)
             if is_regular:
                 break
-            # The machine was busy or paused.
+            # Ignore a timeout that could not be reproduced, because the machine was only busy or paused.
             if len(findings) == found_before and any(
                 path.name.startswith("timeout-") and not path.exists() for path in written
             ):
@@ -199,26 +202,28 @@ def run_target(target: str, program: Path, minutes: float, cpu_seconds_max: floa
 
 
 def is_slow(program: Path, path: Path) -> bool:
-    """Whether the input takes too much CPU time, regardless of what else the machine does."""
+    """Returns whether the input exceeds the CPU time limit, which does not depend on the machine's load."""
     limited = ["sh", "-c", f'ulimit -t {CPU_SECONDS_MAX} && exec "$@"', "sh", str(program), str(path)]
     return subprocess.run(limited, capture_output=True, check=False).returncode != 0
 
 
 def reduce_corpus(program: Path, corpus: Path, found: Path) -> int:
-    """Keeps the inputs with a name of their own, and few others that reach as much code. Returns their number."""
+    """Keeps the named inputs, and a minimal set of generated inputs that add coverage. Returns the number of inputs
+    kept.
+    """
     with tempfile.TemporaryDirectory() as folder:
         reduced = Path(folder)
         named = [path for path in corpus.iterdir() if path.name != GENERATED]
         for path in named:
             shutil.copyfile(path, reduced / path.name)
-        # How often code runs does not count here: the tests replay all these inputs.
+        # Ignore hit counts to keep the corpus small, because the tests replay every input.
         options = ["-set_cover_merge=1", "-use_counters=0", *LIMITS, f"-rss_limit_mb={MERGE_MIB_MAX}"]
         command = [str(program), *options, folder, str(found)]
         if subprocess.run(command, capture_output=True, check=False).returncode != 0:
             print(f"{corpus.name}: the corpus could not be reduced and stays as it is", file=sys.stderr)
             return len(list(found.iterdir()))
         names = {path.name for path in named}
-        # Those that reach most are written first.
+        # libFuzzer writes the inputs with the most coverage first, so sort by modification time.
         added = sorted(
             (path for path in reduced.iterdir() if path.name not in names), key=lambda path: path.stat().st_mtime_ns
         )
@@ -239,7 +244,7 @@ def reduce_corpus(program: Path, corpus: Path, found: Path) -> int:
 
 
 def unpack_corpus(corpus: Path, folder: Path) -> None:
-    """Copies each input into a file of its own, as libFuzzer reads them."""
+    """Copies each input of the corpus into a separate file, as libFuzzer expects."""
     for path in corpus.iterdir():
         if path.name != GENERATED:
             shutil.copyfile(path, folder / path.name)

@@ -73,7 +73,8 @@ add_manifests() {
 }
 
 # add_index IMAGE stores the index of the image's manifests, and prints its descriptor.
-# skopeo selects an image by the first annotation. containerd names it by the second, and the kubelet only finds a name with a host.
+# skopeo selects an image by the first annotation, and containerd names the image by the second. That name
+# includes a registry host, because the kubelet would not find the image otherwise.
 add_index() {
   image_index <"$work/$1.manifests" | add_blob index.v1+json |
     jq --arg image "$1" --arg name "localhost/$1:$version" \
@@ -99,7 +100,7 @@ sha256() { sha256sum <"$1" | cut -d' ' -f1; }
 
 compress() { gzip -n "-${GZIP_LEVEL:-9}"; }
 
-# Runs tar without recording the user and the clock of this machine.
+# Runs tar with a fixed owner and modification time, so that the archive is reproducible.
 archive() { tar --sort=name --mtime="@$epoch" --numeric-owner --owner=0 --group=0 --mode=go=rX "$@"; }
 
 [ $# = 4 ] || die "usage: tools/image-archives.sh VERSION COMMIT LAYERS OUT"

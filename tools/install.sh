@@ -81,14 +81,15 @@ parse_arguments() {
   case $directory in /*) ;; *) directory=$PWD/$directory ;; esac
 }
 
-# Sets `transport`. The checksums come from the same source as the tarball, so they do not help against a forged response.
+# Validates the source and sets `transport`. Plain HTTP to other hosts requires --allow-http, because the
+# checksums come from the same source as the tarball and cannot detect a forged response.
 check_source() {
   case $release in
     https://?*) transport=https ;;
     http://?*)
       transport=http
       if is_loopback "$release"; then
-        # A proxy would take the request to another host.
+        # Bypass any proxy, because it would send the request to another host.
         unset http_proxy HTTP_PROXY all_proxy ALL_PROXY
       elif ! $allow_http; then
         die "$release uses plain HTTP, so anyone on the network path could replace both weft and its checksum" \
@@ -113,7 +114,8 @@ is_loopback() {
   esac
 }
 
-# Sets `platform`. The Linux builds are static, so only the kernel matters: they also run beside 32-bit libraries.
+# Sets `platform`. The Linux builds are static, so only the kernel's architecture matters, even with a 32-bit
+# userland.
 detect_platform() {
   system=$(uname -s)
   machine=$(uname -m)
@@ -139,12 +141,12 @@ check_tools() {
 }
 
 clean_up() {
-  # A terminal that closes sends more than one signal.
+  # Ignore further signals, because a closing terminal sends more than one.
   trap '' HUP INT QUIT PIPE TERM
   trap - EXIT
   set +eu
   if [ -n "$child" ]; then
-    # The child has no state to save, and may not have reset its inherited signal handlers yet.
+    # Use SIGKILL. The child has no state to save, and may not have reset its inherited signal handlers yet.
     kill -s KILL $! 2>/dev/null
     wait 2>/dev/null
   fi
@@ -162,8 +164,9 @@ end_by_signal() {
   exit 1
 }
 
-# Runs a command, with its output in $work/log and its exit code in `status`.
-# A shell delays traps while a foreground command runs, but not during `wait`.
+# Runs a command, and stores its output in $work/log and its exit code in `status`.
+# The command runs in the background, because a shell delays traps during a foreground command, but not during
+# `wait`.
 run_interruptibly() {
   child=running status=0
   "$@" </dev/null >"$work/log" 2>&1 &
@@ -179,9 +182,10 @@ prepare_directory() {
   umask 022
   remedy="Choose another directory with --dir, or run the script as a user who can write there."
   create_directory "$directory" || die "cannot create the directory $directory" "$remedy"
-  # If Ctrl-C ended mktemp, the name of the new directory would be lost.
+  # Ignore signals during mktemp. If mktemp were interrupted, the new directory could not be cleaned up.
   work=$(trap '' HUP INT QUIT TERM; mktemp -d "$directory/.weft-install.XXXXXX") || die "cannot write to $directory" "$remedy"
-  # Symbolic links stay, as on PATH, except that `cd` would then resolve `..` differently from mkdir.
+  # Normalize the path without resolving symbolic links, so that it can be compared with PATH. A path with `..` is
+  # resolved physically, as mkdir has done.
   case $directory in
     */..*) directory=$(cd -P "$directory" && pwd) ;;
     *) directory=$(cd "$directory" && pwd) ;;
@@ -223,7 +227,7 @@ download_with_curl() {
 # download_with_wget URL FILE. wget has no option that limits redirects to HTTPS, so the response headers are checked afterwards.
 download_with_wget() {
   run_interruptibly wget -S -O "$2" "$1" || true
-  # Some builds of BusyBox accept every certificate, and only print this note.
+  # Some builds of BusyBox skip certificate verification, and only print this warning.
   if grep -q 'certificate validation not implemented' "$work/log"; then
     die "this wget does not verify the TLS certificate of $1" "Install curl, or copy the release's files into a folder and name that folder."
   fi
@@ -237,7 +241,7 @@ download_with_wget() {
 
 # fail_download URL CAUSE
 fail_download() {
-  # On a full disk, the log is empty.
+  # Fall back to the exit code, because the log is empty if the disk is full.
   die "cannot download $1: ${2:-exit code $status}" \
     "Check the network, that the source is the base URL of a release's files, and that $directory has free space."
 }
@@ -249,7 +253,8 @@ refuse_redirect() {
 
 # Sets `tarball`, `version` and `expected` from the line of SHA256SUMS for this platform.
 select_tarball() {
-  # The version begins with a digit, unlike in the names of images, and has no slash that could lead out of $work.
+  # The version must begin with a digit, which excludes image archives. It cannot contain a slash, which could
+  # escape $work.
   LC_ALL=C sed -nE "s/^([0-9a-f]{64}) [ *]weft-([0-9][0-9A-Za-z.+-]*)-$platform\\.tar\\.gz\$/\\1 \\2/p" "$work/SHA256SUMS" >"$work/matches"
   {
     read -r expected version || die "$release/SHA256SUMS lists no weft-VERSION-$platform.tar.gz" \
@@ -282,10 +287,11 @@ check_program() {
     die "the program in $release/$tarball is not weft $version; it prints: $printed" "Use another source, or build weft from source."
 }
 
-# A rename leaves the file of a running weft intact, and no process sees a partial program.
+# Installs the new binary with an atomic rename, so that a running weft is unaffected and no process sees a
+# partial file.
 replace_program() {
   [ -e "$directory/weft" ] && replaced=true || replaced=false
-  # After the rename, an interruption could no longer report that nothing was installed.
+  # Ignore signals from here on, because their handler would wrongly report that nothing was installed.
   trap '' HUP INT QUIT PIPE TERM
   mv -f "$work/weft" "$directory/weft" || die "cannot replace $directory/weft" "Check the file's permissions, or choose another directory with --dir."
   created=''

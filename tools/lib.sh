@@ -1,26 +1,26 @@
 # shellcheck shell=bash
-# Small helpers of the scripts in this folder. Sourced, never run.
+# Helper functions that the scripts in this folder source.
 
 # Prints a heading with the seconds since the script began.
 step() { printf '\n== %s  (%ss)\n' "$*" "$SECONDS"; }
 
-# Prints the comment at the top of the running script, which has changed to the root of the tree, and ends it.
+# Prints the header comment of the running script, and exits. The working directory must be the repository root.
 usage() { sed -n '2,/^[^#]/s/^# \?//p' "tools/${0##*/}"; exit; }
 
 die() { printf 'error: %s\n' "$*" >&2; exit 1; }
 
-# Whether this user is root, or can become it by sudo. On a terminal, sudo may ask for a password.
+# Succeeds if this user is root or can use sudo. On a terminal, sudo may prompt for a password.
 has_root() {
   [ "$(id -u)" = 0 ] || sudo -n true 2>/dev/null || { [ -t 0 ] && command -v sudo >/dev/null && sudo -v; }
 }
 
-# Runs a command as root, with this user's programs and caches.
+# Runs a command as root, with this user's PATH and HOME.
 as_root() {
   if [ "$(id -u)" = 0 ]; then "$@"; else sudo env PATH="$PATH" HOME="$HOME" "$@"; fi
 }
 
-# need_deb PROGRAM:PACKAGE... installs the packages whose program is missing, quietly. The program counts, not the package:
-# one that came from elsewhere is as good. For a package without a program, name a file of it; it may contain `*`.
+# need_deb PROGRAM:PACKAGE... installs each package whose program is not on PATH. For a package without a program,
+# give the absolute path of one of its files, which may contain `*`.
 need_deb() {
   local missing=() pair
   for pair in "$@"; do
@@ -33,31 +33,33 @@ need_deb() {
   as_root bash -c "$(declare -f apt_install); apt_install ${missing[*]}" || die "apt could not install: ${missing[*]}"
 }
 
-# apt_install PACKAGE... as root. No daemon is started: the tests start their own.
+# apt_install PACKAGE... installs packages without starting their daemons, because the tests start their own.
+# Needs root.
 apt_install() {
   local policy=/usr/sbin/policy-rc.d log
-  # One at a time, because of the policy file.
+  # Serialize installations, because they share the policy file.
   exec 9</etc/apt && flock 9 || return
   log=$(mktemp)
   if [ -e $policy ]; then policy=; else printf '#!/bin/sh\nexit 101\n' >$policy && chmod +x $policy; fi
-  # shellcheck disable=SC2064  # the paths are meant now
+  # shellcheck disable=SC2064  # expand the paths now
   trap "rm -f $log $policy" EXIT
-  # A source that fails may be one that these packages do not need. The installation decides.
+  # Ignore a failed update, because these packages may not need the source that failed.
   apt-get update -qq
   DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends -o DPkg::Lock::Timeout=300 "$@" >"$log" 2>&1 ||
     { tail -n 20 "$log" >&2; return 1; }
 }
 
-# With huge pages, the compiler's allocator saves most of its page faults.
+# Runs cargo with transparent huge pages for the compiler's allocator, which avoids most page faults.
 cargo() { MALLOC_CONF=${MALLOC_CONF:-thp:always,metadata_thp:always} command cargo "$@"; }
 
-# Cargo tools live outside the tree, so that a fresh clone finds them again.
+# Tools are cached outside the repository, so that a fresh clone can reuse them.
 TOOLS_DIR=${WEFT_TOOLS_DIR:-${XDG_CACHE_HOME:-$HOME/.cache}/weft-tools}
-# Debian's daemons and administration tools are in sbin, which not every user's PATH has. with-prerequisites.sh hides them all.
+# Add sbin, which has Debian's daemons and administration tools. with-prerequisites.sh sets WEFT_KEEP_PATH to hide
+# them.
 [ -n "${WEFT_KEEP_PATH:-}" ] || PATH=$TOOLS_DIR/bin:$PATH:/usr/sbin:/sbin
 
-# need_cargo NAME VERSION [OPTION...] builds a cargo tool once; the options are those of `cargo install`. These tools run for
-# seconds, and optimizing them would take minutes. Only their C code is optimized, which compresses the packages.
+# need_cargo NAME VERSION [OPTION...] builds and caches a cargo tool. The options are passed to `cargo install`.
+# The tools run for seconds and would take minutes to optimize, so only their C code (compression) is optimized.
 need_cargo() {
   command -v "$1" >/dev/null && return 0
   echo "building $1 $2 once into $TOOLS_DIR"
@@ -94,7 +96,7 @@ need_deb_builder() {
 }
 
 need_rpm_builder() {
-  # It hashes the package several times.
+  # Optimize the hash crates, because cargo-generate-rpm hashes the package several times.
   need_cargo cargo-generate-rpm 0.21.1 --config=profile.dev.package.{sha2,sha3,keccak}.opt-level=3
 }
 
@@ -103,7 +105,8 @@ need_python() {
   python3 -c 'import ensurepip' 2>/dev/null || need_deb no-venv:python3-venv
 }
 
-# need_pip NAME==VERSION installs a Python package once, into an environment of its own. Its program is then on PATH.
+# need_pip NAME==VERSION installs a Python package once into a separate virtual environment, and puts its program
+# on PATH.
 need_pip() {
   local python=$TOOLS_DIR/python/$1 program=${1%==*}
   if [ ! -e "$python/installed" ]; then
@@ -117,7 +120,7 @@ need_pip() {
   [ ! -x "$python/bin/$program" ] || ln -sf "$python/bin/$program" "$TOOLS_DIR/bin/$program"
 }
 
-# wait_for SECONDS COMMAND... until it succeeds.
+# wait_for SECONDS COMMAND... retries the command until it succeeds, and fails after the timeout.
 wait_for() {
   local deadline=$((SECONDS + $1)); shift
   until "$@" >/dev/null 2>&1; do

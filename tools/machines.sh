@@ -1,21 +1,24 @@
 # shellcheck shell=bash
-# Machines to try packages on: Debian with systemd as its first process, each in namespaces of its own, all on one network
-# that the host does not see. Needs root. Sourced after lib.sh:
-#   machine_up s1 10.77.0.11     boots one; further arguments are options of systemd-nspawn
-#   machine s1 COMMAND...        runs a command on it, as root; its address does for its name
+# Runs Debian machines with systemd as PID 1, for testing packages. Each machine has its own namespaces, and all
+# share a network that is isolated from the host. Needs root. Source this file after lib.sh.
+#   machine_up s1 10.77.0.11     boots a machine; further arguments are options of systemd-nspawn
+#   machine s1 COMMAND...        runs a command as root on a machine, given by name or address
 #   machines_workstation         writes $MACHINES/workstation, which runs a command with `ssh` and `scp` for the machines
-#   machines_down                ends them all; for a trap
-# They run Debian 12. With MACHINES_SUITE=bullseye they run a minimal Debian 11. With MACHINES_REBOOT=yes they can reboot.
+#   machines_down                stops all machines; call it from a trap
+# The machines run Debian 12, or a minimal Debian 11 with MACHINES_SUITE=bullseye. MACHINES_REBOOT=yes allows
+# reboots.
 MACHINES=$(mktemp -d)
-MACHINES_PREFIX=wpk$$   # of network namespaces, and nothing else on the host
+MACHINES_PREFIX=wpk$$   # prefix for the names of network namespaces and cgroups
 
-# The root is made once, from the mirror that this machine uses itself, and kept as a tar outside the tree: $MACHINES_TAR.
+# Builds the root file system from this machine's apt mirror, and caches it in $MACHINES_TAR, outside the
+# repository.
 machines_prepare() {
   local packages="systemd-sysv systemd-resolved dbus iproute2 procps curl bind9-dnsutils python3 dnsmasq unbound dns-root-data cloud-init nginx-light redis-server"
   local cache=${XDG_CACHE_HOME:-$HOME/.cache}/weft-machines
   local suite=${MACHINES_SUITE:-bookworm} options=(--variant=minbase) tar new=$MACHINES/new mirror
   if [ "$suite" = bullseye ]; then
-    # Few packages, and /bin separate from /usr/bin as on an upgraded host: this exposes undeclared dependencies and wrong paths.
+    # Install few packages, and keep /bin separate from /usr/bin as on an upgraded host. This exposes undeclared
+    # dependencies and wrong paths.
     packages="systemd-sysv nftables" options+=(--no-merged-usr)
   fi
   tar=$cache/$suite-$(sha256sum <<<"$packages" | head -c 12).tar
@@ -34,9 +37,9 @@ machines_prepare() {
         DEBIAN_FRONTEND=noninteractive chroot "$new" apt-get install -y --no-install-recommends $packages
     } >"$MACHINES/new.log" 2>&1 || die "no root: $(tail "$MACHINES/new.log")"
     rm -rf "$new"/var/cache/apt/archives/*.deb "$new"/var/lib/apt/lists/* "$new/etc/hostname"
-    : >"$new/etc/machine-id"   # each makes its own, and is named by systemd-nspawn
+    : >"$new/etc/machine-id"   # each machine generates its own ID, and systemd-nspawn sets its hostname
     if [ "$suite" != bullseye ]; then
-      # What a test needs of these it starts itself.
+      # Disable these daemons, because tests start the ones that they need.
       systemctl --root="$new" --quiet disable dnsmasq unbound nginx redis-server
       touch "$new/etc/cloud/cloud-init.disabled"
     fi
@@ -46,7 +49,7 @@ machines_prepare() {
   fi
 }
 
-# Unpacks the root that all machines share, $MACHINES/debian.
+# Unpacks the root file system that all machines share into $MACHINES/debian.
 machines_root() {
   ! [ -d "$MACHINES/debian" ] || return 0
   machines_prepare
@@ -69,7 +72,7 @@ machine_up() {
   ip -n "$netns" link set eth0 up
   ip -n "$netns" link set lo up
   local options=(--quiet --register=no --keep-unit --machine="$name" --network-namespace-path="/run/netns/$netns" --boot --console=pipe "${@:3}")
-  # What it writes lies in memory, over the one root.
+  # Each machine writes to an in-memory overlay on top of the shared root file system.
   if [ -n "${MACHINES_REBOOT:-}" ]; then
     machine_boot_repeatedly "$name" "${options[@]}" </dev/null >"$MACHINES/$name.log" 2>&1 &
     echo $! >"$MACHINES/$name.supervisor"
@@ -78,7 +81,7 @@ machine_up() {
     echo $! >"$MACHINES/$name.pid"
   fi
   ln -s "$name.pid" "$MACHINES/$address.pid"
-  # "degraded": some unit of Debian's that has no use here failed.
+  # Accept "degraded", because some Debian units that the tests do not need fail in a container.
   wait_for 60 eval "machine $name systemctl is-system-running | grep -qE 'running|degraded'" ||
     die "$name does not boot: $(tail -5 "$MACHINES/$name.log")"
 }
@@ -86,7 +89,7 @@ machine_up() {
 # machine_boot_repeatedly NAME OPTION... runs systemd-nspawn again after each reboot, with the same files.
 machine_boot_repeatedly() {
   local disk=$MACHINES/$1.disk cgroup status=133
-  # Machines that share a control group would stop each other's services at a shutdown.
+  # Use a separate cgroup, because machines that share one would stop each other's services at shutdown.
   for cgroup in $(machines_cgroups); do
     mkdir -p "$cgroup/$1"
     echo $BASHPID >"$cgroup/$1/cgroup.procs"
@@ -104,7 +107,8 @@ machine_boot_repeatedly() {
   done
 }
 
-# The parents of the machines' control groups: below this shell's group, in each hierarchy that systemd uses.
+# Prints the parent cgroups of the machines. They are under this shell's cgroup, in each hierarchy that systemd
+# uses.
 machines_cgroups() {
   local mount
   for mount in $(findmnt -nfo TARGET -t cgroup2); do
@@ -115,7 +119,8 @@ machines_cgroups() {
   done
 }
 
-# machines_workstation ADDRESS [FOLDER]: the commands have this address in the machines' network, and FOLDER on their PATH.
+# machines_workstation ADDRESS [FOLDER] writes the script $MACHINES/workstation. That script runs a command at
+# ADDRESS in the machines' network, with FOLDER and substitutes for `ssh` and `scp` on its PATH.
 machines_workstation() {
   ip -n "$MACHINES_PREFIX" address add "$1/24" dev bridge
   ip -n "$MACHINES_PREFIX" link set lo up
@@ -167,7 +172,7 @@ machines_down() {
   [ -z "${MACHINES_REBOOT:-}" ] || machines_stop_rebooting
   for file in "$MACHINES"/*.pid; do
     [[ -e $file && ! -L $file ]] || continue
-    # The first process takes all others of its machine with it.
+    # Killing the machine's PID 1 kills all its other processes.
     pkill -KILL -P "$(cat "$file")" || true
     wait "$(cat "$file")" 2>/dev/null || true
   done
@@ -177,7 +182,7 @@ machines_down() {
   rm -rf "$MACHINES"
 }
 
-# Ends the machines of machine_boot_repeatedly, also in the middle of a reboot, and removes their disks and control groups.
+# Stops the machines that machine_boot_repeatedly runs, even during a reboot, and removes their disks and cgroups.
 machines_stop_rebooting() {
   local file cgroup
   for file in "$MACHINES"/*.supervisor; do

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Finds modules of a crate that import each other: they can only be understood together.
+"""Finds import cycles between the modules of a crate.
 
 tools/module_cycles.py             every crate; exit code 1 if a cycle has more than three modules
 tools/module_cycles.py proxy       one crate, with the imports of each cycle
@@ -16,7 +16,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parent.parent
 CYCLE_MAX = 3
 
-# Module → module that it imports → files in which it does.
+# Maps an importing module and an imported module to the files that contain the import.
 Imports = dict[str, dict[str, set[str]]]
 
 
@@ -30,7 +30,7 @@ def code_of(path: Path) -> str:
 
 
 def is_group(folder: Path) -> bool:
-    """Whether a folder only groups modules, which then count one by one."""
+    """Returns whether the folder's mod.rs only declares modules. Such modules are treated as separate modules."""
     declarations = folder / "mod.rs"
     return (
         declarations.exists()
@@ -39,7 +39,7 @@ def is_group(folder: Path) -> bool:
 
 
 def modules_of(folder: Path) -> set[str]:
-    """The modules below a crate's root or a group, as paths like `request::call`."""
+    """Returns the modules in a crate root or a grouping folder, as paths like `request::call`."""
     modules = {path.stem for path in folder.glob("*.rs")} - {"lib", "main", "mod"}
     for inner in filter(Path.is_dir, folder.iterdir()):
         modules |= {f"{inner.name}::{name}" for name in modules_of(inner)} if is_group(inner) else {inner.name}
@@ -47,12 +47,12 @@ def modules_of(folder: Path) -> set[str]:
 
 
 def module_at(path: list[str], modules: set[str]) -> str | None:
-    """The module that contains the item with this path."""
+    """Returns the module that contains the item with this path."""
     return next((name for length in range(len(path)) if (name := "::".join(path[: length + 1])) in modules), None)
 
 
 def paths_in(tree: str) -> Iterator[list[str]]:
-    """The paths of a tree like `a::{b, c::{d, e}}`."""
+    """Yields the paths of a use tree like `a::{b, c::{d, e}}`."""
     path: list[str] = []
     branches = [0]
     for token in re.findall(r"\w+|[{},]", tree + ","):
@@ -66,7 +66,9 @@ def paths_in(tree: str) -> Iterator[list[str]]:
 
 
 def exports_of(root: Path, modules: set[str]) -> dict[str, str]:
-    """Names that the crate's root takes from its modules: importing one is importing the module."""
+    """Maps each name that the crate root imports to its module. Importing such a name counts as importing the
+    module.
+    """
     trees = re.findall(r"use (?:self::|crate::)?([^;]+);", code_of(root))
     return {path[-1]: module for tree in trees for path in paths_in(tree) if (module := module_at(path, modules))}
 
@@ -104,7 +106,7 @@ def reachable(imports: Imports, start: str) -> set[str]:
 
 
 def cycles_of(imports: Imports) -> set[frozenset[str]]:
-    """Groups of modules of which each can reach every other."""
+    """Returns the strongly connected components of the import graph that have more than one module."""
     reach = {module: reachable(imports, module) for module in list(imports)}
     groups = {
         frozenset(other for other in reach if other in reach[module] and module in reach[other]) for module in reach

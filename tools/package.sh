@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
-# Makes a .deb and an .rpm of a weft that is already built; it compiles nothing of weft.
+# Builds a .deb and an .rpm from a prebuilt weft binary.
 #   cargo build --profile dist --bin weft && tools/package.sh target/dist out
-#   VERSION=0.3.0~rc1 tools/package.sh target/dist out      another version than Cargo.toml's
-#   COMPRESS=no tools/package.sh target/debug out           larger packages, made in seconds instead of minutes: for tests
-#   QUICK=yes tools/package.sh target/debug out             the same, and a .deb alone
+#   VERSION=0.3.0~rc1 tools/package.sh target/dist out      overrides the version in Cargo.toml
+#   COMPRESS=no tools/package.sh target/debug out           for tests: builds larger packages in seconds instead of minutes
+#   QUICK=yes tools/package.sh target/debug out             like COMPRESS=no, but builds only the .deb
 #   HOST_WEFT=PROGRAM tools/package.sh FOLDER out           for another architecture: PROGRAM writes the completions and man pages
-# The packages get the architecture of the program. Those of a static program do not depend on a C library.
-# What is in them: [package.metadata.deb] and [package.metadata.generate-rpm] in Cargo.toml.
+# The packages have the architecture of the binary. Packages of a static binary do not depend on a C library.
+# [package.metadata.deb] and [package.metadata.generate-rpm] in Cargo.toml define their contents.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . tools/lib.sh
@@ -36,14 +36,15 @@ else
 fi
 VERSION=${VERSION:-$(cargo pkgid | sed 's/.*[#@]//')}
 
-# Both tools read `target/release/…` of Cargo.toml from the target folder: here it is one that has only what they need.
+# cargo-deb and cargo-generate-rpm resolve the `target/release/…` paths of Cargo.toml in the target folder. Point
+# them at a staging folder that has only the files to package.
 stage=$(mktemp -d)
 trap 'rm -rf "$stage"' EXIT
 export CARGO_TARGET_DIR=$stage
 share=$stage/$target/release/share
 mkdir -p "$out" "$share"/{man/man1,bash-completion/completions,fish/vendor_completions.d} \
   "$share"-deb/{doc/weft,zsh/vendor-completions} "$share"-rpm/zsh/site-functions
-# As the profile `dist` does it: names of functions stay, for whoever reads a backtrace.
+# Keep the symbol table for backtraces, as the profile `dist` does.
 "$machine-linux-gnu-strip" --strip-debug -o "$stage/$target/release/weft" "$weft"
 "$host_weft" completion bash >"$share/bash-completion/completions/weft"
 "$host_weft" completion fish >"$share/fish/vendor_completions.d/weft.fish"
@@ -69,7 +70,8 @@ changelog_entries() {
     done
 }
 
-# The changes of this version by subject; the date is that of the last commit, so that a package can be made again.
+# Write the changelog from the latest release notes. It has the date of the last commit, so that the package is
+# reproducible.
 {
   printf 'weft (%s-1) unstable; urgency=medium\n' "$VERSION"
   changelog_entries "$(printf '%s\n' docs/src/releases/[0-9]*.md | sort -V | tail -n 1)"

@@ -1,13 +1,14 @@
 #!/bin/sh
-# Builds the macOS tarball of the last commit, and a SHA256SUMS for it. Runs on an arm64 Mac, and publishes nothing.
-#   tools/release-macos.sh VERSION OUT                OUT is new or empty
-#   BUILT=FOLDER tools/release-macos.sh VERSION OUT   for tests: takes these programs and accepts a changed tree; needs bsdtar
+# Builds the macOS tarball of the last commit, and a SHA256SUMS for it. Runs on an arm64 Mac, and publishes
+# nothing.
+#   tools/release-macos.sh VERSION OUT                OUT must be new or empty
+#   BUILT=FOLDER tools/release-macos.sh VERSION OUT   for tests: uses these binaries, allows uncommitted changes; needs bsdtar
 # tools/release.sh builds the other files of a release, and needs Linux.
 set -eu
 unset CDPATH
 umask 022
 
-# lib.sh assumes a current bash and GNU tools, which macOS does not have.
+# This script does not use lib.sh, which needs a current bash and GNU tools that macOS lacks.
 die() { printf 'error: %s\n' "$*" >&2; exit 1; }
 absolute_path() { case $1 in /*) printf '%s\n' "$1" ;; *) printf '%s\n' "$PWD/$1" ;; esac; }
 
@@ -42,14 +43,14 @@ trap 'rm -rf "$work"' EXIT
 trap 'exit 1' HUP INT TERM
 files=$work/$name
 mkdir -p "$files/completions"
-# The programs stay as the linker has signed them. The profile has already removed their debug information.
+# Do not strip the binaries, which the linker has signed. The profile has already removed their debug information.
 cp "$built/weft" "$built/weft-demo" tools/try.sh LICENSE "$files"
 printf 'Version: %s\nCommit: %s\nSystem: macOS\nArchitecture: arm64\n' "$version" "$commit" >"$files/RELEASE.txt"
 for shell in bash fish zsh; do "$built/weft" completion $shell >"$files/completions/weft.$shell"; done
 "$built/weft" man "$files/man" >/dev/null
 chmod -R go=rX "$files"
 
-# The archive has neither this machine's user nor extended attributes, which macOS would add as files named `._*`.
+# Omit this machine's user and the extended attributes, which macOS would add as files named `._*`.
 COPYFILE_DISABLE=1 bsdtar -c --format ustar --uid 0 --gid 0 --numeric-owner -f "$files.tar" -C "$work" "$name"
 gzip -n -9 "$files.tar"
 (cd "$work" && shasum -a 256 "$name.tar.gz" >SHA256SUMS)

@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
-# Builds a release of the last commit: static programs for amd64 and arm64 as tarballs, debs, rpms and images, the chart, the
-# install script and checksums. It publishes nothing. Runs on Debian or Ubuntu, without Docker; root is only needed to install tools.
-#   tools/release.sh VERSION [OUT]              OUT is new or empty; default: target/weft-VERSION
-#   BUILT=FOLDER tools/release.sh VERSION OUT   for tests: takes the programs in FOLDER/amd64 and FOLDER/arm64, compresses little,
-#                                               and accepts a changed tree. BUILT_COMMIT names their commit if it is not the last.
+# Builds a release of the last commit: static binaries for amd64 and arm64 as tarballs, debs, rpms and images,
+# plus the chart, the install script and checksums. It publishes nothing. Runs on Debian or Ubuntu, without
+# Docker. Root is only needed to install tools.
+#   tools/release.sh VERSION [OUT]              OUT must be new or empty; default: target/weft-VERSION
+#   BUILT=FOLDER tools/release.sh VERSION OUT   for tests: uses the binaries in FOLDER/amd64 and FOLDER/arm64, compresses less,
+#                                               and allows uncommitted changes. BUILT_COMMIT is their commit (default: HEAD).
 # tests/release.sh checks the result.
 set -euo pipefail
 version=${1:-} out=${2:+$(realpath -m "$2")} built=${BUILT:+$(realpath -e "$BUILT")}
@@ -33,10 +34,10 @@ main() {
     for_each_architecture unpack_nftables
   else
     programs=$work/programs gzip_level=9 compress_packages=yes
-    # Before the long build, so that a failed download costs little time.
+    # Download before the long build, so that a failed download is reported early.
     for_each_architecture unpack_nftables
     for_each_architecture compile
-    # The build is long, and the tree may have been edited meanwhile.
+    # Check again, because the working tree may have changed during the long build.
     check_sources
     for_each_architecture check_programs
   fi
@@ -147,7 +148,7 @@ write_tarball() {
   local files=$work/$name
   strip=$(machine_name "$1")-linux-gnu-strip
   mkdir -p "$files"/{completions,man}
-  # The names of functions stay, for backtraces.
+  # Keep the symbol table for backtraces.
   "$strip" --strip-debug -o "$files/weft" "$programs/$1/weft"
   "$strip" -o "$files/weft-demo" "$programs/$1/weft-demo"
   cp -r tools/try.sh LICENSE "$work/NOTICE" "$work/out/RELEASE.txt" deploy/{dns,systemd,weft.d} "$files"
@@ -168,7 +169,8 @@ write_layer() {
   archive 65532 -C "$files" -rf "$layer" ./data ./tmp
 }
 
-# archive OWNER-ID TAR-ARGUMENT... leaves out the user and the clock of this machine.
+# archive OWNER-ID TAR-ARGUMENT... runs tar with a fixed owner and modification time, so that the archive is
+# reproducible.
 archive() {
   tar --sort=name --mtime="@$SOURCE_DATE_EPOCH" --numeric-owner --owner="$1" --group="$1" --mode=go=rX "${@:2}"
 }

@@ -1,17 +1,17 @@
 #!/usr/bin/env bash
-# Runs the tests of `cargo test`, several programs at a time, and each end-to-end test in a process of its own. It ends those
-# that hang, shows the output of those that fail, and lists the slowest.
-#   tools/run-tests.sh [FILTER...]             only tests whose name, as in raft/log_faults::power_cuts, contains a FILTER
-#   tools/run-tests.sh --ignored [FILTER...]   instead those that need root, namespaces or other programs; runs them as root
-#   tools/run-tests.sh --portable [FILTER...]  with the feature `portable`, without the tests in tests/linux-only.txt
-# WEFT_TEST_JOBS is the number of processes at a time, and WEFT_TEST_SECONDS the time limit of each.
+# Runs the test binaries of `cargo test` in parallel, with each end-to-end test in a separate process. Kills tests
+# that hang, prints the output of failed tests, and lists the slowest tests.
+#   tools/run-tests.sh [FILTER...]             runs tests whose name, such as raft/log_faults::power_cuts, contains a FILTER
+#   tools/run-tests.sh --ignored [FILTER...]   runs, as root, only the tests that need root, namespaces or other programs
+#   tools/run-tests.sh --portable [FILTER...]  enables the feature `portable`, and skips the tests in tests/linux-only.txt
+# WEFT_TEST_JOBS is the number of concurrent processes, and WEFT_TEST_SECONDS is the time limit of each process.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . tools/lib.sh
 
 JOBS=${WEFT_TEST_JOBS:-$(($(nproc) > 4 ? 12 : 3 * $(nproc)))}
 LIMIT_SECONDS=${WEFT_TEST_SECONDS:-600}
-# These begin first, so that the run does not end with one of them alone.
+# These slow tests start first, so that they do not delay the end of the run.
 SLOW='machines::|rotation::|cut_off::|through_gateways::|chaos::|crashes::|^(sim|catalog) .integration'
 
 selection=() runner=(env) features=() excluded=
@@ -23,18 +23,19 @@ esac
 filters=$(printf '%s\n' "$@")
 work=$(mktemp -d)
 
-# `timeout` gives a test and its agents a process group of their own, which Ctrl-C does not reach.
+# Kills the running tests. Ctrl-C does not reach them, because `timeout` puts each test in a separate process
+# group.
 clean_up() {
   local pids
   pids=$(cat "$work"/*.pid 2>/dev/null) || true
-  # A test that is the first process of a PID namespace ignores SIGTERM.
+  # Follow up with SIGKILL, because a test that is PID 1 of a namespace ignores SIGTERM.
   [ -z "$pids" ] || "${runner[@]}" bash -c "kill ${pids//$'\n'/ }; sleep 1; kill -KILL -- -${pids//$'\n'/ -}" 2>/dev/null || true
   wait
   rm -rf "$work"
 }
 trap clean_up EXIT
 
-# Builds the test programs, and prints the folder of each one's package and its path.
+# Builds the test binaries, and prints the package folder and the path of each.
 build() {
   cargo test --locked --tests --no-run "${features[@]}" --quiet --message-format=json-render-diagnostics |
     sed -n 's|.*"manifest_path":"\([^"]*\)/Cargo.toml".*"profile":{[^}]*"test":true}.*"executable":"\([^"]*\)".*|\1\t\2|p'
@@ -85,14 +86,15 @@ run() {
   printf '%-7s %4d s, CPU %3d s  %s\n' $result "$seconds" $((user + system)) "$name" | tee -a "$work/results"
 }
 
-# total WORD: the number of tests with this result.
+# total RESULT prints the number of tests with this result, such as `passed`.
 total() {
   local terms
   terms=$(sed -n "s/^test result:.* \([0-9]*\) $1;.*/+\1/p" "$work"/*.log)
   echo $((terms))
 }
 
-# The order of the checksums mixes tests that compute with tests that wait, and is the same in each run.
+# Sorts the slow tests first, and the rest by the checksum of their name. This order is deterministic, and mixes
+# CPU-bound tests with tests that mostly wait.
 in_order() {
   local line name
   while IFS= read -r line; do

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Unpacks the Docker of Debian testing and Compose 5 into the tools' cache, once, and prints the folder with their programs.
-# tools/docker.sh uses them if DOCKER_BIN names that folder. Remove its parent folder to get newer versions.
+# Unpacks Docker from Debian testing and Compose 5 into the tool cache, and prints the folder with their programs.
+# tools/docker.sh uses them if DOCKER_BIN is set to that folder. Remove its parent folder to get newer versions.
 #
-# Nothing is installed, and this machine's apt configuration decides which mirror is used. runc and docker-init remain those of the
-# machine's own package docker.io: the runc of testing needs a newer C library.
+# The packages come from this machine's apt mirror, and are not installed. runc and docker-init still come from
+# the installed package docker.io, because the runc of Debian testing needs a newer C library.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . tools/lib.sh
@@ -11,7 +11,8 @@ cd "$(dirname "$0")/.."
 DOCKER=$TOOLS_DIR/docker
 COMPOSE_VERSION=5
 
-# download PACKAGE... into $work. apt gets sources and lists of its own, and checks the signatures as usual.
+# download PACKAGE... downloads packages into $work. apt uses private sources and lists, and verifies signatures
+# as usual.
 download() {
   local mirror
   mkdir -p "$work"/{parts,lists/partial}
@@ -21,7 +22,8 @@ download() {
   done >"$work/sources.list"
   local apt=(apt-get -qq -o Dir::Etc::SourceList="$work/sources.list" -o Dir::Etc::SourceParts="$work/parts"
     -o Dir::State::Lists="$work/lists" -o Dir::State::status=/dev/null -o Dir::Cache="$work" -o APT::Sandbox::User=root)
-  # A source that is not Debian's has no such suite, so the download decides.
+  # Ignore a failed update, because third-party sources have no suite `testing`. Only a failed download is an
+  # error.
   "${apt[@]}" update || true
   (cd "$work" && "${apt[@]}" download "$@") || die "this machine's apt mirror does not have these packages of Debian testing: $*"
 }
@@ -52,7 +54,7 @@ END
 }
 
 [ $# = 0 ] || usage
-# Not on PATH, where it would replace Compose 1 in the other stages.
+# Do not put Compose 5 on PATH, where it would replace Compose 1 in the other stages.
 need_conda docker-compose $COMPOSE_VERSION >&2
 if [ ! -d "$DOCKER" ]; then
   work=$(mktemp -d -p "$TOOLS_DIR")

@@ -1,14 +1,16 @@
 # shellcheck shell=bash
-# The record of the long tier's results, from which tools/test.sh resumes. Sourced after lib.sh and stages.sh.
+# Records the results of the long tier, so that tools/test.sh can resume it. Sourced after lib.sh and stages.sh.
 #
 # The record is in the git directory, where it survives `cargo clean` and does not change the working tree:
 #   weft-results/COMMIT/SETTINGS/STAGE   one line: seconds, user and system CPU seconds, checksum of the products, result
-# A result is recorded only if the working tree has matched the commit since the run began, and if the stage has used
-# the products that were recorded for the same commit and settings.
+# The products of a stage are the files that it builds for later stages. A result is recorded only if the working
+# tree has matched the commit since the run began, and if the stage has used the products that were recorded for
+# the same commit and settings.
 
 # Environment variables that change what a stage tests. Each combination of values has a separate record.
 TEST_VARIABLES='^(WEFT_.*|PROPTEST_.*|POWERCUT_.*|CARGO_PROFILE_.*|RUSTFLAGS|RUSTUP_TOOLCHAIN|PROXY_MODE|DUAL_STACK|QUICK|BUILT)$'
-# Exceptions: these select tools, concurrency, an additional stage or the user's own agent. The scale is handled separately.
+# Exceptions to TEST_VARIABLES. They select tools, concurrency, an additional stage or the user's own agent.
+# WEFT_LONG_SCALE is handled separately.
 OTHER_VARIABLES='^WEFT_(TOOLS_DIR|KEEP_PATH|STAGES_AT_ONCE|GATEWAY_API|HTTP_.*|LONG_SCALE)$'
 
 # Directory of all records, and of the record of this run. Both are empty if this run neither reads nor writes a record.
@@ -45,7 +47,8 @@ checksum() { sha256sum | cut -c -16; }
 
 uncommitted_changes() { git --no-optional-locks status --porcelain --untracked-files=normal; }
 
-# Modification times are included, because they reveal a change that was reverted while a stage ran.
+# Prints a checksum of the working tree's state. It includes modification times, which reveal a change that was
+# reverted while a stage ran.
 tree_state() {
   {
     git rev-parse HEAD
@@ -54,7 +57,8 @@ tree_state() {
   } | checksum
 }
 
-# Two long runs would repeat each other's stages and replace each other's products. The lock is file descriptor 8.
+# Locks the records on file descriptor 8. Concurrent long runs would repeat stages and overwrite each other's
+# products.
 lock_records() {
   [ -n "$records" ] || return 0
   mkdir -p "$records"
@@ -66,7 +70,7 @@ delete_record() { [ -z "$record" ] || rm -rf "$record"; }
 
 is_recorded_stage() { [[ -n $record && " ${LONG[*]} " = *" $1 "* ]]; }
 
-# recorded STAGE FIELDS prints these fields of the stage's line, in the notation of `cut`; nothing if there is no line.
+# recorded STAGE FIELDS prints fields of the stage's record, if there is one. FIELDS has the syntax of `cut -f`.
 recorded() { [[ -z $record || ! -e $record/$1 ]] || cut -d ' ' -f "$2" "$record/$1"; }
 
 recorded_result() { recorded "$1" 5-; }
@@ -89,13 +93,14 @@ products_checksum() {
   (cd "$TARGET" && find -H "${paths[@]}" -type f -exec sha256sum {} +) 2>/dev/null | LC_ALL=C sort | checksum
 }
 
-# Compares contents, because any build or any run on another commit may have replaced or deleted the files.
+# Succeeds if the stage has passed and its products still match the recorded checksum. Any other build may have
+# replaced or deleted the files.
 has_recorded_products() {
   local current
   has_passed "$1" && current=$(products_checksum "$1") && [ "$current" = "$(recorded "$1" 4)" ]
 }
 
-# Prints the reason why a result of this stage could not be credited to the commit at this moment, if there is a reason.
+# Prints why a result of this stage cannot be recorded for the commit now. Prints nothing if it can be recorded.
 reason_not_to_record() {
   local producer
   is_recorded_stage "$1" || return 0
@@ -125,7 +130,7 @@ record_result() {
   [ -z "$reason" ] || echo "note: the result of $stage is not recorded: $reason"
 }
 
-# record_not_run STAGE RESULT. A stage that could not start does not invalidate its earlier pass.
+# record_not_run STAGE RESULT records that a stage could not start, unless the stage has passed earlier.
 record_not_run() {
   ! is_recorded_stage "$1" || has_passed "$1" || write_record "$1" "0 0 0 - $2" || true
 }

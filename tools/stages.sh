@@ -1,42 +1,43 @@
 # shellcheck shell=bash disable=SC2034  # tools/test.sh uses the lists
-# The stages of tools/test.sh: their order, what each needs, and what it runs. Sourced after lib.sh.
+# Defines the order, prerequisites and commands of the stages of tools/test.sh. Sourced after lib.sh.
 
 DEFAULT=(unit try)
 LINT=(format scripts deny lints macos)
 
-# The tier `system` runs journey_STAGE where there is one, and leaves stage_STAGE to `long`.
+# The tier `system` runs journey_STAGE if it exists, and otherwise stage_STAGE. The tier `long` runs stage_STAGE.
+# These stages run in the background at idle priority.
 IDLE=(rustdoc)
-# Without the other stages. `privileged` has time limits, and the kernel gives all pods or containers together no more of the
-# processors than a single process beside them.
+# These stages run one at a time, before OTHERS. `privileged` checks time limits. The others run pods or
+# containers, which together get only the CPU share of a single competing process.
 ALONE=(privileged try_busybox kubernetes demo containers compose)
-# Side by side, the longest first.
+# These stages run in parallel, the longest first.
 OTHERS=(packages ui migrate credentials handover differential hashicorp observability clients diagnosis traffic conversations docs explain mesh application installer runner powercut)
 SYSTEM=("${ALONE[@]}" "${OTHERS[@]}" "${IDLE[@]}")
 
-# The first ones use all processor time that they get, or have time limits.
+# The stages in LONG_ALONE run one at a time, because they saturate the CPU or check time limits.
 LONG_ALONE=(install release older_systems architectures arm64_unit portable dockerfile fuzz_targets simulation properties soak disks long_unit demo containers compose manifests)
 LONG_OTHERS=(years pods revocations findings diagnoses jobs vault chaos clusters away gateways streams upgrade oldest
   traffic docs ui packages differential handover hashicorp clients mesh ${WEFT_GATEWAY_API:+gateway_api})
 LONG=("${LONG_ALONE[@]}" "${LONG_OTHERS[@]}")
 
-# Whatever `main` held at these commits counts as released.
+# The upgrade tests treat these commits of `main` as releases.
 LAST_RELEASE=3c287560
-# Version 0.1: the last one without namespaces, whose files for Compose and Kubernetes are migrated by an upgrade.
+# Version 0.1 is the last version without namespaces. An upgrade migrates its files for Compose and Kubernetes.
 RELEASE_0_1=c95b5f21
 OLDEST_RELEASE=61eeadb
-# Multiplies the faults, seeds and minutes of the long forms.
+# Multiplier for the number of faults, the number of seeds and the duration of the long tests.
 SCALE=${WEFT_LONG_SCALE:-1}
 
 export CARGO_TERM_COLOR=${CARGO_TERM_COLOR:-never}
-export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0}   # a first build is shorter; 1 shares the build of a plain `cargo test`
+export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0}   # 0 speeds up a clean build; 1 shares artifacts with a plain `cargo test`
 
 TARGET=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 WEFT=$TARGET/debug/weft
 INSTALLED=$TARGET/installed/bin/weft
 
-# The files and directories that a stage writes for later stages, relative to $TARGET, and the stages that use them. A resumed
-# run repeats a producer if a remaining consumer would find other files than those recorded. A producer belongs in LONG_ALONE,
-# before its consumers.
+# PRODUCTS lists the paths under $TARGET that a stage writes for later stages, and CONSUMERS lists the stages that
+# use them. A resumed run repeats a producer if a remaining consumer needs its files and they have changed. A
+# producer must be in LONG_ALONE, before its consumers.
 declare -A PRODUCTS=(
   [install]=installed/bin/weft
   [release]=release-files
@@ -84,7 +85,7 @@ need_docker() {
   need_namespaces
   need_deb dockerd:docker.io docker-compose:docker-compose iptables:iptables curl:curl dig:bind9-dnsutils nft:nftables \
     /etc/protocols:netbase /etc/ssl/certs/ca-certificates.crt:ca-certificates \
-    apparmor_parser:apparmor   # where the kernel has it, containers do not start without
+    apparmor_parser:apparmor   # required to start containers if the kernel has AppArmor
 }
 
 install_for() {
@@ -225,12 +226,14 @@ install_for() {
 
 python_test() { python3 -B -m "tests.python.$1" "${@:2}"; }
 
-# Programs are built with the tests: without these, dependencies would get other features, and be built once more.
+# Builds the binaries together with the tests. Separate builds would resolve different features and rebuild
+# dependencies.
 stage_build() {
   cargo build --locked --tests --bin weft --bin weft-demo "$@"
 }
 
-# What the tiers `system` and `long` run. Benchmarks are only checked, by `lints`.
+# Builds the binaries that the tiers `system` and `long` run. Benchmarks are only type-checked, by the stage
+# `lints`.
 stage_programs() {
   stage_build --quiet --bin=weft-{chaos,cni,differential,kubernetes,sim} --example powercut
 }
@@ -249,13 +252,14 @@ stage_lints() {
   cargo clippy --workspace --all-targets --quiet -- -D warnings
 }
 
-# The example is part of the build of tools/try.sh.
+# Runs clippy for macOS. It includes the example `powercut`, because tools/try.sh builds it.
 stage_macos() {
   tools/cross.sh aarch64-apple-darwin clippy --locked --quiet --bin weft --bin weft-demo --example powercut -- -D warnings
 }
 
-# Wording, names and structure of the source. Shell and Python: linted, and types checked where it is no test.
-# `tools/lint-exempt.txt` has the files that are older than this.
+# Checks the wording, names and structure of the source. Lints shell and Python, and type-checks Python outside
+# tests/.
+# `tools/lint-exempt.txt` lists older files that do not pass yet.
 stage_scripts() {
   tools/tidy.py
   tools/module_cycles.py
@@ -270,7 +274,7 @@ stage_scripts() {
   [ ${#typed[@]} -eq 0 ] || mypy --strict --no-error-summary "${typed[@]}"
 }
 
-# linted PATTERN: the files in the tree whose path matches and that are not exempt.
+# linted PATTERN prints the tracked files whose path matches PATTERN and that are not exempt.
 linted() {
   git ls-files | grep -E "$1" | grep -vxFf <(grep -v '^#' tools/lint-exempt.txt)
 }
@@ -288,8 +292,8 @@ stage_privileged() {
 }
 
 stage_rustdoc() {
-  # No crate is checked again after `lints`: the examples give dependencies the same features as there, and the two
-  # variables are those that `cargo clippy` sets.
+  # Reuse the build of the stage `lints`. `--examples` selects the same dependency features, and the first two
+  # variables match those that `cargo clippy` sets.
   RUSTC_WORKSPACE_WRAPPER=$(rustc --print sysroot)/bin/clippy-driver CLIPPY_ARGS=-D__CLIPPY_HACKERY__warnings__CLIPPY_HACKERY__ \
     RUSTDOCFLAGS="-D warnings" cargo doc --workspace --lib --examples --bin=weft{,-bench,-demo,-differential} --no-deps --quiet
 }
@@ -368,7 +372,8 @@ stage_clients() {
   tests/python/clients/run.sh "$WEFT"
 }
 
-# The web UI: its sources, the built files in the tree, and the pages of a real agent in a browser.
+# Checks the web UI's sources, verifies that the committed build is up to date, and runs browser tests against a
+# real agent.
 stage_ui() {
   cd ui || return
   npm run --silent check
@@ -410,7 +415,7 @@ stage_traffic() {
   python_test traffic "$WEFT"
 }
 
-# One sequence with every kind of step.
+# Runs a single random sequence that includes every kind of step.
 stage_credentials() {
   python_test credentials "$WEFT" 117 117 --steps=22 --every-step
 }
@@ -427,7 +432,7 @@ stage_demo() {
   as_root tests/demo.sh "$TARGET/debug"
 }
 
-# python_test as root, with a current Docker and Compose. The other stages cover those of Debian 12.
+# Runs a Python test as root, with a current Docker and Compose. The other stages cover the versions of Debian 12.
 current_docker_test() {
   local programs
   programs=$(tools/setup-docker.sh)
@@ -477,10 +482,10 @@ stage_powercut() {
   as_root env POWERCUT_BIN="$TARGET/debug/examples/powercut" tests/powercut.sh 3
 }
 
-# Installs the last commit as the guide does it from git. The stages below that start agents test this program.
+# Installs the last commit from git, as the guide describes. Most of the long stages test this binary.
 stage_install() {
   git diff --quiet HEAD || echo "note: changes that are not committed are not in the program"
-  # Cargo takes sources from git for unchangeable, and would reuse the crates of another commit.
+  # Force a rebuild. Cargo assumes that git sources never change, and would reuse the crates of another commit.
   rm -rf "$TARGET"/release/.fingerprint/weft*
   AWS_LC_SYS_NO_JITTER_ENTROPY=1 cargo install --git "file://$PWD" --rev "$(git rev-parse HEAD)" weft --locked \
     --quiet --root "$TARGET/installed" --target-dir "$TARGET"
@@ -522,7 +527,8 @@ stage_arm64_unit() {
   tools/cross.sh aarch64-unknown-linux-musl test --locked --quiet --no-fail-fast --lib --package=weft-{base,raft,catalog,proto,identity}
 }
 
-# In a directory of its own, because the other stages use the ordinary program.
+# Tests the feature `portable`. It uses a separate target directory, because the other stages need the regular
+# binary.
 stage_portable() {
   export CARGO_TARGET_DIR=$TARGET/portable
   stage_build --features weft/portable
@@ -578,7 +584,7 @@ stage_findings() {
 stage_jobs() {
   as_root python3 -B -m tests.python.hashicorp.nomad "$INSTALLED" weft
   as_root python3 -B -m tests.python.hashicorp.nomad "$INSTALLED" envoy
-  # The image also has the demo, which is not installed.
+  # Use the debug build, because the image also needs weft-demo, which the stage `install` does not build.
   as_root python3 -B -m tests.python.hashicorp.nomad "$WEFT" image
 }
 
@@ -587,7 +593,8 @@ upgrade_kubernetes_from() {
   as_root python3 -B -m tests.python.kubernetes "$WEFT" upgrade "$(tools/build-release.sh "$1" weft-{demo,cni,kubernetes})" "$@"
 }
 
-# The image also has the controller and the plugin, which are not installed.
+# Uses the debug build, because the image also needs the controller and the CNI plugin, which `install` does not
+# build.
 stage_pods() {
   local mode
   as_root python3 -B -m tests.python.docs.pages "$WEFT" tutorials/kubernetes.md
@@ -637,7 +644,7 @@ stage_chaos() {
 }
 
 stage_simulation() {
-  "$TARGET/debug/weft-sim" world --seeds "100..$((100 + 100 * SCALE * SCALE))"   # `long_unit` has the first hundred
+  "$TARGET/debug/weft-sim" world --seeds "100..$((100 + 100 * SCALE * SCALE))"   # `long_unit` covers the first 100 seeds
 }
 
 long_run() { WEFT_LONG=1 WEFT_TEST_SECONDS=$((3600 * SCALE)) tools/run-tests.sh "$@"; }
@@ -650,16 +657,16 @@ stage_soak() {
   WEFT_RAFT_SOAK_SECONDS=$((180 * SCALE)) long_run raft/purge_soak
 }
 
-# The end-to-end tests and simulations that have a long form.
+# Runs the long variants of the end-to-end tests and simulations.
 stage_long_unit() {
   local modules
   mapfile -t modules < <(grep -rlE '\b(times|check_duration)\(' tests/e2e | sed 's|^tests/e2e/||; s|/|::|g; s|\.rs$|::|; s|^|e2e/|')
-  export WEFT_TEST_JOBS=2   # they check durations
+  export WEFT_TEST_JOBS=2   # these tests are sensitive to timing
   long_run "${modules[@]}" sim/
   long_run --ignored "${modules[@]}"
 }
 
 stage_fuzz_targets() {
-  cp Cargo.lock fuzz/   # the versions that weft itself uses
+  cp Cargo.lock fuzz/   # use the same dependency versions as the main workspace
   RUSTFLAGS="--cfg fuzzing" cargo build --quiet --manifest-path fuzz/Cargo.toml
 }

@@ -1,12 +1,14 @@
 #!/bin/sh
-# Shows the mesh at work, on free ports of 127.0.0.1: two services find and call each other, and a third is refused. It needs
-# no root and installs nothing. On a terminal it keeps running until Ctrl-C; elsewhere, or with --once, it stops.
-#   try.sh [--once]         in a checkout it builds weft; in a release's tarball it uses the programs beside it
-#   WEFT=PROGRAM try.sh     with a weft that is already built, and has weft-demo beside it
+# Demonstrates the mesh on free ports of 127.0.0.1: two services discover and call each other, and a third is
+# denied. Needs no root and installs nothing. On a terminal, it keeps running until Ctrl-C, unless --once is
+# given.
+#   try.sh [--once]         builds weft in a checkout, or uses the binaries beside it in a release tarball
+#   WEFT=PROGRAM try.sh     uses a prebuilt weft, which must have weft-demo in the same folder
 set -eu
 
-# This script also runs on Alpine and macOS, so it uses only POSIX sh and options that the GNU, BusyBox and BSD tools share.
-# The tarball has this script alone, so it does not use lib.sh.
+# This script also runs on Alpine and macOS, so it uses only POSIX sh and options that the GNU, BusyBox and BSD
+# tools share.
+# It does not use lib.sh, which is not in the release tarball.
 unset CDPATH
 started=$(date +%s)
 step() { printf '\n== %s  (%ss)\n' "$*" $(($(date +%s) - started)); }
@@ -47,7 +49,7 @@ if [ -z "${WEFT:-}" ]; then
   # Both settings shorten the build. Only Linux has transparent huge pages.
   export CARGO_INCREMENTAL="${CARGO_INCREMENTAL:-0}"
   [ "$(uname -s)" != Linux ] || export MALLOC_CONF="${MALLOC_CONF:-thp:always,metadata_thp:always}"
-  # With an example, dependencies get the features that they have in tests, which then reuse this build.
+  # Building an example enables the same dependency features as the tests do, so the tests can reuse this build.
   cargo build --locked --bin weft --bin weft-demo --example powercut
   WEFT=${CARGO_TARGET_DIR:-target}/debug/weft
 fi
@@ -64,8 +66,8 @@ show() {
 
 weft() { "$WEFT" "$@"; }
 
-# Variables for another agent must not reach these commands, nor the user's HTTP proxy these calls.
-# In a UTF-8 locale, BSD sed fails on a value that is not valid UTF-8.
+# Unset variables that refer to another agent, and bypass the user's HTTP proxy.
+# LC_ALL=C is needed because BSD sed fails on invalid UTF-8 in a UTF-8 locale.
 for name in $(env | LC_ALL=C sed -nE 's/^((CONSUL|WEFT)_[A-Za-z0-9_]*)=.*/\1/p'); do unset "$name"; done
 export no_proxy=127.0.0.1
 ports=$(weft-demo free-ports 8500 8600 8300 8301 8302 9001 9002 9003 21000 21001 21002 9101 9102 9103)
@@ -75,7 +77,7 @@ END
 export WEFT_HTTP_ADDR="127.0.0.1:$http"
 
 clean_up() {
-  # A terminal that closes sends more than one signal.
+  # Ignore further signals, because a closing terminal sends more than one.
   trap '' HUP INT QUIT PIPE TERM
   trap - EXIT
   set +eu
@@ -124,11 +126,12 @@ END
   weft services register "$folder/$1.hcl"
 }
 
-# answers PORT STATUS: whether a request to this port gets a response with this status.
+# answers PORT STATUS succeeds if a request to this port gets a response with this status.
 answers() { weft-demo get "http://127.0.0.1:$1/" | head -n 1 | grep -q "^$2 "; }
 resolves() { weft-demo lookup "127.0.0.1:$dns" "$1.service.consul" | grep -q " $2 "; }
 api_get() { weft-demo get "http://$WEFT_HTTP_ADDR/v1/$1"; }
-# Another program may have taken a port since: nothing is written before the agent is known to be this one.
+# Succeeds if the agent on the HTTP port is the one that this script started. Another program may have taken the
+# port, so this check precedes any write.
 is_ours() { api_get health/node/demo | head -n 1 | grep -q "^200 " && api_get agent/self | grep -q "$id"; }
 random_uuid() { od -An -N16 -tx1 /dev/urandom | tr -d ' \n' | sed -E 's/(.{8})(.{4})(.{4})(.{4})/\1-\2-\3-\4-/'; }
 
@@ -172,7 +175,7 @@ wait_for 30 answers "$report_to_api" 403 || fail "report was not refused"
 show weft-demo get "http://127.0.0.1:$report_to_api/"
 
 step "weft explain says why"
-# The exit code 1 means that the call fails.
+# Accept exit code 1, which means that the explained call would fail.
 show weft explain call report api >"$folder/explained" || [ $? = 1 ]
 cat "$folder/explained"
 grep -q intention "$folder/explained" || fail "weft explain has not named the intention"

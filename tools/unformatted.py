@@ -29,12 +29,12 @@ EXEMPT_GROUP = re.compile(r"#!?\[|\bmacro_rules! *\w+ *\{|\b\w+! *[(\[{]")
 SKIP_ATTRIBUTE = "#[rustfmt::skip]"
 SPACE_BETWEEN_TOKENS = re.compile(r"(?<=\S) (?=\S)")
 DOUBLED_SPACE = re.compile(r"\S  +\S")
-# A constant that is a single literal has no layout to lose.
+# Matches a constant that is a single string literal, which needs no formatting.
 STRING_CONSTANT = re.compile(r" *(pub\S* +)?const +\w+: +&str += +_+;?")
 
 
 def end_of_group(code: str, start: int) -> int:
-    """Returns the position after the bracket that closes the first bracket from `start` on."""
+    """Returns the position after the bracket that matches the first opening bracket at or after `start`."""
     depth = 0
     for bracket in re.compile(r"[(\[{}\])]").finditer(code, start):
         depth += 1 if bracket[0] in "([{" else -1
@@ -99,7 +99,7 @@ def skipped_lines(source: str) -> list[int]:
 def faults(path: str) -> Iterator[str]:
     previous = None
     for number in skipped_lines((ROOT / path).read_text()):
-        # Neighbouring lines belong to the same statement.
+        # Report each statement once. Nearby lines are assumed to belong to the same statement.
         if previous is None or number - previous > 5:
             yield (
                 f"{path}:{number}: rustfmt skips this statement: break its long string with `\\`, "

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Runs a command so that it and its child processes can execute static arm64 programs, through qemu-user-static.
 #   WEFT=target/aarch64-unknown-linux-musl/dist/weft tools/with-arm64.sh tools/try.sh --once
-# weft starts its own program again for its proxies, so a qemu prefix is not enough: the kernel needs a binfmt_misc handler.
-# Unless the machine already runs arm64 programs, the handler is registered in a private user and mount namespace, in which
-# the caller appears as root. This changes nothing on the host, and needs Linux 6.7 or later.
+# weft re-executes itself to start its proxies, so a qemu prefix is not enough: the kernel needs a binfmt_misc
+# handler. Unless the machine already runs arm64 programs, the handler is registered in a private user and mount
+# namespace, in which the caller appears as root. This changes nothing on the host, and needs Linux 6.7 or later.
 set -euo pipefail
 root=$(dirname "$0")/..
 # shellcheck source=lib.sh

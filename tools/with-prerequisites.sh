@@ -8,7 +8,8 @@ cd "$(dirname "$0")/.."
 
 # Rust, gcc with the binutils that a build needs, and git.
 PROGRAMS=(cargo rustc rustdoc cc gcc ar as ld git)
-# Debian marks all of these as essential. It has Perl and awk too, but other distributions do not.
+# Debian marks all of these packages as essential. Perl and awk are omitted, because other distributions may lack
+# them.
 PACKAGES=(bash coreutils dash diffutils findutils grep gzip sed tar util-linux)
 
 case ${1:--h} in -h | --help) usage ;; esac

@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# Compiles the programs of the Dockerfile's image into target/dist, for this machine's architecture. Run it in the root of the sources.
+# Compiles the binaries of the Docker image into target/dist, for this machine's architecture. Run this script
+# from the repository root.
 set -euo pipefail
 
 cargo build --locked --profile dist -p weft -p weft-demo -p weft-kubernetes --bin weft --bin weft-demo --bin weft-kubernetes
-# The CNI plugin is static, because it runs on the nodes, with whatever libraries they have.
+# The CNI plugin is linked statically, because it runs directly on nodes whose libraries are unknown.
 cargo rustc --locked --profile dist -p weft-cni --bin weft-cni -- -C target-feature=+crt-static

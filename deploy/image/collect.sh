@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# Puts programs and the libraries that they need into a folder: all that an image holds. Needs netbase and ca-certificates.
-#   deploy/image/collect.sh BUILD-FOLDER OUT            programs of this machine's architecture, with this machine's nft
-#   deploy/image/collect.sh BUILD-FOLDER OUT PACKAGES   programs of any architecture, with the output of unpack-nftables.sh
+# Assembles the root file system of the image: the binaries and their libraries. Needs netbase and
+# ca-certificates.
+#   deploy/image/collect.sh BUILD-FOLDER OUT            binaries of this machine's architecture, with this machine's nft
+#   deploy/image/collect.sh BUILD-FOLDER OUT PACKAGES   binaries of any architecture, with the output of unpack-nftables.sh
 set -euo pipefail
 from=$1 out=$2 packages=${3:-}
 PATH=$PATH:/usr/sbin:/sbin
@@ -9,8 +10,7 @@ PATH=$PATH:/usr/sbin:/sbin
 # add_native PROGRAM PATH-IN-THE-IMAGE
 add_native() {
   install -D -s -m755 "$1" "$out$2"
-  # `libc.so.6 => /lib/x86_64-linux-gnu/libc.so.6 (0x…)`, and the loader without an arrow.
-  # A static program has none.
+  # Copy every path that ldd prints: the shared libraries and the dynamic loader. A static binary has neither.
   { ldd "$1" 2>/dev/null | grep -o '/[^ ]*' || true; } | while read -r library; do
     install -D -m755 "$(realpath "$library")" "$out$library"
   done
@@ -25,7 +25,8 @@ add_cross() {
   add_needed_libraries "$1"
 }
 
-# add_needed_libraries FILE, recursively. The loader is already in the image, under the path that the program names.
+# add_needed_libraries FILE copies the file's shared libraries recursively. It skips the loader, which add_cross
+# has copied.
 add_needed_libraries() {
   local name library
   for name in $(LC_ALL=C readelf --dynamic "$1" | sed -n 's/.*(NEEDED).*\[\(.*\)]/\1/p'); do
@@ -36,7 +37,7 @@ add_needed_libraries() {
   done
 }
 
-# find_library NAME. Debian 12 has libraries in both /lib and /usr/lib.
+# find_library NAME prints the path of a library. Debian 12 has libraries in both /lib and /usr/lib.
 find_library() {
   local library
   for library in "$packages"{,/usr}"/lib/$triplet/$1"; do
@@ -55,12 +56,12 @@ else
 fi
 mkdir -p "$out"/{data,tmp,run,var}
 for program in weft weft-demo weft-kubernetes weft-cni; do $add "$from/$program" "/$program"; done
-# For `weft capture`. It reads the names of protocols from a file.
+# `weft capture` runs nft, which reads protocol names from /etc/protocols.
 $add "$nft" /usr/sbin/nft
 install -D -m644 -t "$out/etc" /etc/protocols
 install -D -m644 -t "$out/etc/ssl/certs" /etc/ssl/certs/ca-certificates.crt
 ln -sf weft "$out/envoy"
-# Docker names its namespaces by this path.
+# Docker reports the paths of network namespaces under /var/run.
 ln -sfn ../run "$out/var/run"
-# Without root, the caller sets the owner in its archive.
+# Only root can change the owner. Other callers set the owner when they create the archive.
 [ $EUID != 0 ] || chown -R 65532:65532 "$out/data" "$out/tmp"

@@ -23,7 +23,7 @@ trap 'rm -rf "$state"' EXIT
 mkdir -p "$out" "$state"/{lists/partial,archives/partial,no-sources}
 # With an empty status file, apt treats no package as installed, and downloads all dependencies.
 touch "$state/status"
-# The machine's hooks would refresh the machine's own caches.
+# Disable this machine's apt hooks, which would refresh the system's caches.
 printf '#clear APT::Update::%s;\n' Pre-Invoke Post-Invoke Post-Invoke-Success >"$state/apt.conf"
 apt=(apt-get -qq -c "$state/apt.conf" -o Dir::State="$state" -o Dir::State::status="$state/status" -o Dir::Cache="$state"
   -o APT::Architecture="$architecture" -o APT::Architectures="$architecture" -o APT::Sandbox::User=root)

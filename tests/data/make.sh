@@ -1,15 +1,17 @@
 #!/usr/bin/env bash
-# Makes the files of one data format, which `tests/e2e/cluster/formats.rs` opens with every later version:
-#   tests/data/make.sh WEFT tests/data/v1        WEFT: the release's binary
-# Needs `unshare`, `curl`, `openssl`, `python3`, `jq`, `dig`, `vault` and `tar`. A server is filled with something of every kind, once for
-# each log store; its data directory, a snapshot, and what it answered are kept.
-# From format 4 on, make_production.sh adds a cluster as users run it.
+# Generates the fixtures of one data format version. `tests/e2e/cluster/formats.rs` checks that later versions can
+# read them.
+#   tests/data/make.sh WEFT tests/data/v1        WEFT is the binary of the release
+# Needs `unshare`, `curl`, `openssl`, `python3`, `jq`, `dig`, `vault` and `tar`. For each log store, the script
+# fills a server with every kind of data, and saves its data directory and its API responses. It also saves one
+# snapshot.
+# Since format 4, make_production.sh adds a cluster with a production configuration.
 set -euo pipefail
 here=$(dirname "$(realpath "$0")")
 weft=$(realpath "$1")
 mkdir -p "$2"
 out=$(realpath "$2")
-# A network of its own: the usual addresses are free there.
+# Run in a new network namespace, in which the default ports are free.
 [ -n "${MAKE_INSIDE:-}" ] || MAKE_INSIDE=1 exec unshare --net --pid --fork --mount-proc --kill-child bash "$0" "$weft" "$out"
 ip link set lo up
 
@@ -28,7 +30,7 @@ start() {
   until_ok "$weft" ca status
 }
 
-# Writes in the middle of `fill` end up in a Raft snapshot, the others in the log behind it.
+# Writes every kind of data. Earlier writes end up in a Raft snapshot, and later writes in the log after it.
 fill() {
   local session
   put "/v1/kv/app/color?flags=7" red
@@ -65,7 +67,8 @@ fill() {
   until_ok curl -sf "$api/v1/catalog/service/web-sidecar-proxy?near=s1"
 }
 
-# What is compared: `PATH BODY` a line. Indexes, and what an agent renews by itself, are left to the test.
+# Prints the API responses that the test compares, one `PATH BODY` per line. The test is responsible for ignoring
+# indexes and values that the agent renews.
 answers() {
   local path
   for path in "/v1/kv/?recurse" /v1/session/list /v1/catalog/service/db /v1/catalog/service/web /v1/health/service/web \
@@ -80,7 +83,7 @@ answers() {
 for store in wal sled; do
   start "$store" "$store"
   fill >/dev/null
-  sleep 1   # the agent's own registration has settled
+  sleep 1   # wait until the agent has synced its own registration
   answers >"$out/$store.answers"
   [ "$store" = sled ] || "$weft" snapshot save "$out/snapshot.tgz"
   kill "$server"; wait "$server" || true

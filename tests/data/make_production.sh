@@ -1,34 +1,34 @@
 #!/usr/bin/env bash
-# The part of make.sh for a cluster as users run it: the files of `weft init`, sealed secrets, client agents that have joined
-# with their own token or that of a group, narrow tokens, each kind of gateway, a namespace, a peer, and revoked machines.
-# A further cluster has Vault as its CA.
-# All keys and tokens in the result are for this test only.
+# Generates the fixtures of a production cluster for make.sh. The cluster has the files of `weft init`, sealed
+# secrets, client agents that joined with node and group tokens, restricted ACL tokens, every kind of gateway, a
+# namespace, a peer, and revoked machines. Another cluster uses Vault as its CA.
+# All keys and tokens in the output are for this test only.
 #   tests/data/make_production.sh WEFT FOLDER
 set -euo pipefail
 weft=$(realpath "$1")
 out=$(realpath "$2")
 [ "${3:-}" = inside ] || exec unshare --net --mount --pid --fork --mount-proc --kill-child bash "$0" "$weft" "$out" inside
 
-# Files and certificates contain these paths and addresses, so the test uses the same.
+# The test must use the same paths and addresses, because the generated files and certificates contain them.
 mount -t tmpfs tmpfs /run
 mkdir /run/weft-data
 cd /run/weft-data
 ip link set lo up
 for host in 1 2 3 11 12 13; do ip address add "10.77.0.$host/32" dev lo; done
 umask 077
-# The test must still pass in many years.
+# Certificates are valid for 20 years, so that the fixtures do not expire.
 DAYS=7300
 agents=()
 
 until_ok() { for _ in $(seq 300); do "$@" >/dev/null 2>&1 && return; sleep 0.1; done; tail /run/*.log >&2; echo "not in 30 s: $*" >&2; exit 1; }
-# use NODE SERVER: later commands go to this agent, with the first token of the server's cluster.
+# use NODE SERVER sends later commands to the agent NODE, with the initial token of SERVER's cluster.
 use() { export WEFT_HTTP_ADDR=10.77.0.${1#?}:8500 WEFT_HTTP_TOKEN_FILE=$PWD/$2.token; }
 api() { curl -sS --fail-with-body -H "X-Consul-Token: ${token:-$(cat "$WEFT_HTTP_TOKEN_FILE")}" "http://$WEFT_HTTP_ADDR$1" "${@:2}"; }
 has() { api "$1" | grep -q "$2"; }
 resolves() { dig +short -p 8600 "@${WEFT_HTTP_ADDR%:*}" "$1" | grep -q '^10\.77\.'; }
 entry() { api /v1/config -X PUT -d "$1"; }
 secret() { "$weft" acl token create "$@" | awk '/^SecretID/ {print $2}'; }
-# register DEFINITION SERVICE...: with a token for only these services.
+# register DEFINITION TOKEN-OPTION... registers a service with a new token that is created with these options.
 register() { token=$(secret "${@:2}") api /v1/agent/service/register -X PUT -d "$1"; }
 
 # start NODE ARGUMENT...
@@ -57,7 +57,8 @@ server() {
   until_ok "$weft" ca status
 }
 
-# Vault's own data is not kept: the server must start and show its roots without it.
+# Starts a server that uses Vault as its CA. Vault's data is not saved, so the server must later start and return
+# its root certificates without Vault.
 fill_with_vault() {
   env -i "$(command -v vault)" server -dev -dev-root-token-id=test -dev-no-store-token >/run/vault.log 2>&1 &
   agents+=($!)
@@ -67,7 +68,8 @@ fill_with_vault() {
   until_ok has /v1/connect/ca/configuration vault
 }
 
-# Two machines join with the token of a group. One of them is revoked; its ACL token is kept for the test.
+# Joins two machines with a group token, and revokes one of them. The revoked machine's ACL token is saved for the
+# test.
 add_group() {
   local node
   "$weft" join-token create -node-prefix=c -uses=5 -service=worker -ttl=8760h >group.token
@@ -79,7 +81,7 @@ add_group() {
   until_ok "$weft" revoke c13
 }
 
-# shop/cart may call shop/db. The intention for all namespaces denies its calls to web.
+# Adds the namespace `shop`. shop/cart may call shop/db, but a wildcard intention denies its calls to web.
 add_namespace() {
   "$weft" namespace create -name=shop -description="a project"
   "$weft" acl policy create -name=shop -rules='namespace "shop" { service_prefix "" { policy = "read" } }'
@@ -104,7 +106,7 @@ fill() {
 
   server s1 dc1
   until_ok "$weft" peering establish -name=east -peering-token="$peering"
-  # The servers store the cluster's CA from its first change on.
+  # The servers store the cluster's CA only after it has been changed once.
   "$weft" tls ca signer -ca=s1/etc/consul-agent-ca.pem -key=/run/ca-key.pem
   add_group
   "$weft" join-token create -node=c11 -service=cache -gateway=edge >/run/join.token
@@ -120,7 +122,7 @@ fill() {
   "$weft" revoke lost
   entry '{"Kind": "acme-certificate", "Name": "shop", "Hostnames": ["shop.example.com"], "Directory": "https://127.0.0.1:14000/dir", "Profile": "shortlived"}'
 
-  # For the routes of the gateway.
+  # The agent needs this permission to read the gateway's routes.
   "$weft" acl policy create -name=mesh -rules='mesh = "read"'
   own=$(api /v1/acl/tokens | jq -r '.[] | select(.NodeIdentities[0].NodeName == "c11").AccessorID')
   "$weft" acl token update -accessor-id="$own" -append-policy-name=mesh
@@ -146,15 +148,15 @@ fill() {
   until_ok has /v1/catalog/services mesh-gateway
   until_ok has "/v1/health/service/orders?peer=east&cached" 8080
   until_ok has "/v1/health/service/web?cached" 8080
-  # Views and leaf certificates are on the agent's disk a little later.
+  # Wait until the agent has written its views and leaf certificates to disk.
   sleep 12
 }
 
-# answer PATH [JQ-FILTER]: the filter removes what changes with time.
+# answer PATH [JQ-FILTER] prints the path and its API response. The filter removes fields that change over time.
 answer() {
   local body
   body=$(api "$1")
-  # Not for all answers: jq rounds large numbers.
+  # Use jq only if there is a filter, because jq rounds large numbers.
   [ $# = 1 ] || body=$(jq -c "$2" <<<"$body")
   printf '%s %s\n' "$1" "${body//$'\n'/}"
 }

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Runs the comparison with Consul in a network that has only loopback. The cases register addresses of other machines, and neither
-# agent must be able to reach them.
+# Runs the comparison with Consul in a network namespace that has only loopback. The test cases register addresses
+# of other machines, and neither agent may reach those addresses.
 #   tests/differential/run.sh WEFT-DIFFERENTIAL [ARGUMENT...]
 set -euo pipefail
 [ $# -ge 1 ] || { echo "usage: tests/differential/run.sh WEFT-DIFFERENTIAL [ARGUMENT...]" >&2; exit 2; }

@@ -1,15 +1,16 @@
 # shellcheck shell=bash
-# A Consul cluster as its deployment guide builds it: gossip key, TLS with auto_encrypt, ACLs that deny, and a mesh.
-# The server is c1. h1 and h2 each run `api`, and `web`, which calls it. h1 uses systemd, h2 does not.
+# Sets up a Consul cluster according to Consul's deployment guide: gossip encryption, TLS with auto_encrypt,
+# default-deny ACLs, and a mesh. The server is c1. The hosts h1 and h2 each run the services `api` and `web`, and
+# `web` calls `api`. Consul runs under systemd on h1, and without systemd on h2.
 
 MASTER=7d3b1c52-0a9e-4f61-8b27-5c6d4e3f2a10
 
-# On a machine, with the management token.
+# admin MACHINE COMMAND... runs a command on a machine with the management token.
 admin() { machine "$1" env CONSUL_HTTP_TOKEN=$MASTER "${@:2}"; }
 secret() { admin c1 consul acl token create -format=json "$@" | jq -r .SecretID; }
 write() { machine "$1" sh -c "cat >$2"; }
 
-# Fills the root that all machines share.
+# Installs Consul in the root file system that all machines share.
 install_consul() {
   local root=$1 consul=$2
   cp "$consul" "$root/usr/bin/consul"
@@ -64,7 +65,7 @@ END
 
 start_consul_server() {
   configure_server c1
-  # Consul reports that it is ready only after a join.
+  # Remove Type=notify, because Consul notifies systemd only after it has joined another agent.
   machine c1 sh -c 'sed -i /^Type=/d /etc/systemd/system/consul.service && systemctl daemon-reload && systemctl start consul'
   wait_for 60 admin c1 consul kv put app/color red || die "Consul does not answer: $(machine c1 journalctl -u consul -n 20)"
   wait_for 60 admin c1 consul acl policy create -name=dns -rules='node_prefix "" { policy = "read" } service_prefix "" { policy = "read" }'
@@ -103,7 +104,7 @@ END
   else
     machine "$host" sh -c 'setsid consul agent -config-dir=/etc/consul.d </dev/null >consul.log 2>&1 &'
   fi
-  # What is set through the API exists only in Consul's data directory.
+  # Set a token and register a service through the API, so that they exist only in Consul's data directory.
   wait_for 60 admin "$host" consul acl set-agent-token default "$DNS_TOKEN" || die "Consul does not answer on $host"
   TOKEN=$WEB_TOKEN api "$host" PUT /agent/service/register \
     '{"Name": "web", "Port": 8080, "Connect": {"SidecarService": {"Proxy": {"Upstreams": [{"DestinationName": "api", "LocalBindPort": 5000}]}}}}'

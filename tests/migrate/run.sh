@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Moves a real Consul cluster to weft, host by host and under traffic, on machines with systemd. Needs root.
+# Migrates a real Consul cluster to weft, host by host and under traffic, on machines with systemd. Needs root.
 #   tests/migrate/run.sh WEFT CONSUL
 set -euo pipefail
 cd "$(dirname "$0")/../.."
@@ -19,7 +19,8 @@ finish() {
 }
 trap finish EXIT
 
-# expect WHAT CODE PATTERN COMMAND...: the command has this exit code, and its output contains the pattern.
+# expect DESCRIPTION CODE PATTERN COMMAND... checks that the command exits with CODE and that its output matches
+# PATTERN.
 expect() {
   has "${@:2}" || die "$1: expected exit code $2 and '$3' from '${*:4}'; got $(cat "$MACHINES/output")"
   echo "ok: $1"
@@ -36,7 +37,7 @@ from=-from=10.77.0.11:8500
 start_bridge() { machine w1 systemd-run --quiet --collect --unit=bridge --setenv=CONSUL_HTTP_TOKEN=$MASTER weft migrate bridge $from; }
 dns() { machine "$1" dig +short -p 8600 @127.0.0.1 "$2"; }
 
-# Both clients have reached both instances since this function was called.
+# Waits until the client on each host has made a new call to the `api` instances on both hosts.
 calls_cross() {
   local host other since
   since=$(date +%s.%N)
@@ -50,7 +51,8 @@ calls_cross() {
   echo "ok: $1"
 }
 
-# switch HOST NAME COMMAND...: the host's own client may fail from now until it reaches both instances again.
+# switch HOST NAME COMMAND... runs a command that replaces the host's agent. It records the interval in which
+# calls from that host may fail, which ends when calls reach both instances again.
 switch() {
   local begun
   begun=$(date +%s.%N)

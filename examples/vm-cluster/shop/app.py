@@ -1,4 +1,4 @@
-"""Counts visits in Redis. Arguments: its own port, and that of Redis."""
+"""Counts visits in Redis. The arguments are the port to listen on and the port of Redis."""
 
 import http.server
 import socket

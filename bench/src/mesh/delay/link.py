@@ -1,6 +1,8 @@
-"""Joins two new tun devices, and delays each packet between them: python3 link.py DEVICE DEVICE SECONDS
+"""Connects two new tun devices, and delays each packet between them: python3 link.py DEVICE DEVICE SECONDS
 
-Not every kernel has netem. This is not in Rust because creating a tun device there needs unsafe code."""
+This script replaces netem, which some kernels lack. It is in Python because creating a tun device in Rust needs
+unsafe code.
+"""
 
 import contextlib
 import fcntl
@@ -17,7 +19,7 @@ IFF_TUN, IFF_NO_PI, IFF_VNET_HDR = 0x1, 0x1000, 0x4000
 TUN_F_CSUM, TUN_F_TSO4 = 0x1, 0x2
 PACKET_BYTES_MAX = 66_000
 
-# Packets, each with the time at which it is due. The windows of TCP bound their number.
+# Queue of packets with their delivery times. The TCP window limits its length.
 PacketQueue = queue.SimpleQueue[tuple[float, bytes]]
 
 
@@ -26,7 +28,7 @@ def create_device(name: str) -> int:
     fcntl.ioctl(
         device, TUNSETIFF, struct.pack("16sH", name.encode(), IFF_TUN | IFF_NO_PI | IFF_VNET_HDR).ljust(40, b"\0")
     )
-    # With segmentation offload a packet has up to 64 KiB, so that this program is not the bottleneck.
+    # Segmentation offload allows packets of up to 64 KiB, which keeps this script from becoming the bottleneck.
     fcntl.ioctl(device, TUNSETOFFLOAD, TUN_F_CSUM | TUN_F_TSO4)
     return device
 
@@ -41,7 +43,7 @@ def deliver(device: int, packets: PacketQueue) -> None:
         due, packet = packets.get()
         if (remaining := due - time.monotonic()) > 0:
             time.sleep(remaining)
-        # A device refuses packets until it is up.
+        # Writes fail until the device is up.
         with contextlib.suppress(OSError):
             os.write(device, packet)
 

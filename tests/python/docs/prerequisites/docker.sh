@@ -1,6 +1,6 @@
 # shellcheck shell=bash
-# A Docker host with the image `weft`, and with stand-ins for the public images nginx, python and redis.
-# pages.py sources this file in the namespaces of a page, with the root of the repository as $1.
+# Sets up a Docker host with the image `weft`, and with substitutes for the public images nginx, python and redis.
+# pages.py sources this file in the namespaces in which it tests a page, with the repository root as $1.
 
 # shellcheck source=../../../../tools/docker.sh
 . "$1/tools/docker.sh"

@@ -1,6 +1,7 @@
 # shellcheck shell=bash
-# A Kubernetes cluster with kubectl and helm. Its nodes have the image of weft that IMAGE names, and a stand-in for busybox:1.37.
-# pages.py sources this file in the namespaces of a page, with the root of the repository as $1.
+# Sets up a Kubernetes cluster with kubectl and helm. Its nodes have the weft image $IMAGE and a substitute for
+# busybox:1.37.
+# pages.py sources this file in the namespaces in which it tests a page, with the repository root as $1.
 
 CLUSTER_SCRIPT=$1/tools/kube-cluster.sh
 test_cluster() { "$CLUSTER_SCRIPT" "$1" "$HOME/cluster" "${@:2}"; }

@@ -1,12 +1,13 @@
 # shellcheck shell=bash
-# A host on which Nomad can run as root without changing the real machine.
-# pages.py sources this file in the namespaces of a page.
+# Sets up mounts so that Nomad can run as root without changing the real machine.
+# pages.py sources this file in the namespaces in which it tests a page.
 
-# Without cgroups, Nomad leaves those of the machine alone.
+# Unmount the cgroup file system, so that Nomad cannot modify the machine's cgroups.
 ! mountpoint -q /sys/fs/cgroup || umount -R /sys/fs/cgroup
 mount -t tmpfs none /run
 mount -t tmpfs none /var/lib
-# Nomad creates Unix sockets deep in its directories, and the path of a socket is limited to 107 bytes.
+# Shorten TMPDIR. Nomad creates Unix sockets in deeply nested directories, and a socket path is limited to 107
+# bytes.
 mkdir /run/tmp
 mount --bind "$TMPDIR" /run/tmp
 TMPDIR=/run/tmp

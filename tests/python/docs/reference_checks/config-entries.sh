@@ -3,7 +3,7 @@
 # shellcheck source=/dev/null
 source examples/guide/sample.sh web-db
 
-# prints EXIT_CODE TEXT COMMAND...
+# prints EXIT_CODE TEXT COMMAND... checks the command's exit code, and that its output contains TEXT.
 prints() {
   local code=0 output
   output=$("${@:3}" 2>&1) || code=$?

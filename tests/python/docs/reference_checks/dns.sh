@@ -5,7 +5,7 @@ until weft catalog services >/dev/null 2>&1; do sleep 0.2; done
 curl -s -X PUT 127.0.0.1:8500/v1/agent/service/register -d '{"Name": "web", "Port": 8080, "Tags": ["v1"]}'
 curl -s -X PUT 127.0.0.1:8500/v1/agent/service/register -d '{"Name": "ext", "Address": "example.com"}'
 until dig @127.0.0.1 -p 8600 +short ext.service.consul CNAME | grep -q .; do sleep 0.1; done
-# answers WANTED NAME TYPE
+# answers EXPECTED NAME TYPE checks the answer to a DNS query.
 answers() { got=$(dig @127.0.0.1 -p 8600 +short "$2" "$3" | tr '\n' ' '); [ "$got" = "$1 " ] || { echo "$2 $3: $got instead of $1"; exit 1; }; }
 srv='1 1 8080 demo.node.dc1.consul.'
 answers 127.0.0.1 web.service.consul A

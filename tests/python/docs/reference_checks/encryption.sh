@@ -8,7 +8,7 @@ weft agent -server -bootstrap-expect=3 -bind=192.0.2.1 -data-dir=data 2>errors |
 grep exposure.gossip errors
 grep exposure.rpc errors
 
-# The files of a manual TLS configuration have Consul's names.
+# The generated TLS files have the same names as in Consul.
 weft tls ca create
 weft tls cert create -server -dc=dc1 -additional-ipaddress=10.0.0.11
 weft tls cert create -cli

@@ -2,7 +2,7 @@
 # Verifies the statements of docs/src/reference/errors-and-exit-codes.md. pages.py runs this script, and sets REPOSITORY.
 weft agent -dev >weft.log 2>&1 &
 until weft catalog services >/dev/null 2>&1; do sleep 0.2; done
-# ends CODE COMMAND...
+# ends CODE COMMAND... checks that the command exits with CODE.
 ends() { wanted=$1; shift; got=0; "$@" >out 2>&1 || got=$?; [ $got = "$wanted" ] || { echo "$*: $got instead of $wanted: $(cat out)"; exit 1; }; }
 ends 0 weft kv put a b
 ends 1 weft kv get nope
@@ -28,7 +28,7 @@ ends 78 weft agent -server -data-dir=d -bind=127.0.0.1 -hcl 'check { name = "c" 
 ends 78 weft agent -server -data-dir=d -bind=192.0.2.1
 ends 3 weft services deregister -id=nope -o json
 grep -q '"code":"not_found"' out
-# reason STATUS REASON CURL-ARGUMENTS...
+# reason STATUS REASON CURL-ARGUMENTS... checks the status and the X-Weft-Reason header of a response.
 reason() {
   wanted="$1 $2"; shift 2
   got=$(curl -s -o body -D headers -w '%{http_code}' "$@"; printf ' '; tr -d '\r' <headers | sed -n 's/^X-Weft-Reason: //p')

@@ -5,12 +5,12 @@ until weft kv put color red >/dev/null 2>&1; do sleep 0.2; done
 api=127.0.0.1:8500/v1
 status_of_web() { curl -s "$api/agent/health/service/name/web?format=text"; }
 
-# `status` applies before the first result.
+# A check has the configured `status` until its first result.
 echo '{"service": {"name": "web", "port": 8080, "check": {"ttl": "10m", "status": "passing"}}}' >web.json
 weft services register web.json
 [ "$(status_of_web)" = passing ]
 
-# With enable_script_checks, the API accepts commands. A check with a service id belongs to that service.
+# With enable_script_checks, the API accepts script checks. A check with a service id belongs to that service.
 curl -sf -X PUT "$api/agent/check/register" \
   -d '{"ID": "disk", "Name": "Disk", "ServiceID": "web", "Interval": "1s", "Args": ["/bin/sh", "-c", "exit 1"]}'
 until [ "$(status_of_web)" = warning ]; do sleep 0.2; done

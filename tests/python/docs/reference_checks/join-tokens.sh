@@ -15,5 +15,5 @@ register web
 weft join-token create -node-prefix=ip-10-0- -uses=5000 >group.token
 weft join-token list | grep 'ip-10-0-.* open .* 0/5000'
 
-# A revocation also cuts off a service that the machine may no longer run.
+# Revoking a machine also cuts off the services that it was previously allowed to run.
 weft revoke web-1 | grep 'cut off: cache, cache-sidecar-proxy, web, web-sidecar-proxy'

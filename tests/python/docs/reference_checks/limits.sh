@@ -1,7 +1,8 @@
 # shellcheck shell=bash
 # Verifies the statements of docs/src/reference/limits.md. pages.py runs this script, and sets REPOSITORY.
 PAGE=$REPOSITORY/docs/src/reference/limits.md
-# The page names every reason id and configuration key that is about a limit, and every limit with a finding.
+# The page must list every reason id and configuration key that concerns a limit, and every limit that has a
+# finding.
 reference=$REPOSITORY/docs/src/reference
 # shellcheck disable=SC2016  # the backticks are Markdown
 {
@@ -13,7 +14,7 @@ cat missing; test ! -s missing
 weft agent -server -bootstrap-expect=1 -bind=127.0.0.1 -data-dir=data >weft.log 2>&1 &
 until weft kv put a b >/dev/null 2>&1; do sleep 0.2; done
 agent=127.0.0.1:8500
-# answers STATUS WHAT CURL-ARGUMENTS...
+# answers STATUS DESCRIPTION CURL-ARGUMENTS... checks the HTTP status of a response.
 answers() {
   wanted=$1; what=$2; shift 2
   got=$(curl -s -o body -w '%{http_code}' "$@")

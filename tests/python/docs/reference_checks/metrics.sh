@@ -10,9 +10,10 @@ grep -o '^| `weft_[a-z_]*' "$PAGE" | tr -d '|` ' | sort >listed
 test -z "$(sort listed | uniq -d)"
 curl -s '127.0.0.1:8500/v1/agent/metrics?format=prometheus' | awk '/^# TYPE consul_/ {print $3}' | sort -u >theirs
 while read -r name; do grep -q "| \`$name\`" "$PAGE" || { echo "not on the page: $name"; exit 1; }; done <theirs
-# Every metric a server shows is on the page.
+# The page must list every metric that a server exports.
 comm -23 served listed >missing; cat missing; test ! -s missing
-# The page has no metric that weft does not have. Some are served only once they count, so search the source for them.
+# Every listed metric must exist. Some metrics are exported only after their first sample, so search the source
+# for them.
 for name in $(comm -13 served listed); do
   grep -rq "\"${name%_total}\"" "$REPOSITORY"/{agent,agent/*,cli,client,cluster,server}/src "$REPOSITORY/src" || { echo "no such metric: $name"; exit 1; }
 done

@@ -17,7 +17,7 @@ weft services register -name=web -port=8080 -tag=blue
 wait $!
 jq -e '.[0].Service.Service == "web"' instances.json
 
-# An agent keeps only the events whose filters it matches.
+# An agent keeps an event only if the event's filters match that agent.
 weft event -name=deploy 1.4.2
 weft event -name=other -service='^db$' everything
 weft event -name=flush -service='^web$' -tag=blue everything
