@@ -20,12 +20,13 @@ use weft_identity::{Secret, SecretFile};
 use weft_proto::clock::Clock;
 use weft_proto::v1;
 
-use super::agent_tokens::{AgentTokens, TokenSlot};
+use super::agent_tokens::AgentTokens;
 use super::cache::TokenKey;
 use super::metrics::AclMetrics;
 use super::report::{DefaultAllowed, DefaultAllowedRequest, DefaultPolicyReport};
 use super::resolver::{ResolverSettings, TokenResolver};
 use super::token_error::TokenError;
+use super::token_slot::TokenSlot;
 use crate::stored_tokens;
 
 /// Interval at which the token cache is written to disk if it has changed.

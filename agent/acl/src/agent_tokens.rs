@@ -1,7 +1,7 @@
 //! The ACL tokens that an agent uses for its outgoing requests.
 //!
-//! Defines the `acl.tokens` slots, their fallbacks, and the precedence of API-set tokens over configured tokens. Tokens
-//! are not validated here.
+//! Stores a token for each [`TokenSlot`] and applies the fallbacks between slots. Tokens set through the API take
+//! precedence over configured tokens. Tokens are not validated here.
 //!
 //! See `acl.tokens` and "Update ACL tokens" (agent API) in the Consul docs.
 
@@ -16,70 +16,9 @@ use weft_identity::SecretFile;
 
 use super::cache::TokenKey;
 use super::saved_tokens::SavedTokens;
+use super::token_slot::TokenSlot;
 
 const SLOTS: usize = TokenSlot::ALL.len();
-
-/// The purpose for which the agent uses a token.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TokenSlot {
-    /// Used for requests that carry no token.
-    Default,
-    /// Used for the agent's internal requests, such as node registration. Falls back to the default token.
-    Agent,
-    /// Grants access to this agent when the servers are unreachable.
-    AgentRecovery,
-    /// Used to register services and checks from configuration files. Falls back to the default token.
-    ConfigFileServiceRegistration,
-    /// Used for replication from the primary datacenter.
-    Replication,
-    /// Used for DNS queries. Falls back to the default token.
-    Dns,
-}
-
-impl TokenSlot {
-    /// All slots, in the order of their discriminants.
-    pub(crate) const ALL: [Self; 6] = [
-        Self::Default,
-        Self::Agent,
-        Self::AgentRecovery,
-        Self::ConfigFileServiceRegistration,
-        Self::Replication,
-        Self::Dns,
-    ];
-
-    /// Parses the `NAME` in `/v1/agent/token/NAME`. Also accepts Consul's legacy names.
-    #[must_use]
-    pub fn from_path(name: &str) -> Option<Self> {
-        Some(match name {
-            "default" | "acl_token" => Self::Default,
-            "agent" | "acl_agent_token" => Self::Agent,
-            "agent_recovery" | "agent_master" | "acl_agent_master_token" => Self::AgentRecovery,
-            "config_file_service_registration" => Self::ConfigFileServiceRegistration,
-            "replication" | "acl_replication_token" => Self::Replication,
-            "dns" | "dns_token" => Self::Dns,
-            _ => return None,
-        })
-    }
-
-    /// Returns the key of this slot in `acl.tokens` and in the tokens file.
-    pub(crate) const fn key(self) -> &'static str {
-        match self {
-            Self::Default => "default",
-            Self::Agent => "agent",
-            Self::AgentRecovery => "agent_recovery",
-            Self::ConfigFileServiceRegistration => "config_file_service_registration",
-            Self::Replication => "replication",
-            Self::Dns => "dns",
-        }
-    }
-
-    const fn falls_back_to_default(self) -> bool {
-        matches!(
-            self,
-            Self::Agent | Self::ConfigFileServiceRegistration | Self::Dns
-        )
-    }
-}
 
 /// The agent's tokens, set either in the configuration or through the API.
 pub(crate) struct AgentTokens {

@@ -17,8 +17,9 @@ mod stored_tokens;
 #[cfg(test)]
 mod tests;
 mod token_error;
+mod token_slot;
 
 pub use access_control::{AccessControl, AccessSettings};
-pub use agent_tokens::TokenSlot;
 pub use report::DefaultAllowed;
 pub use token_error::TokenError;
+pub use token_slot::TokenSlot;

@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 use weft_identity::secret_file::SecretFileError;
 use weft_identity::{Secret, SecretFile};
 
-use super::agent_tokens::TokenSlot;
+use super::token_slot::TokenSlot;
 
 /// Key that Consul versions before 1.11 used for the recovery token.
 const OLD_RECOVERY_KEY: &str = "agent_master";

@@ -15,11 +15,9 @@ use crate::bearer_token::check_form;
 use crate::claims::{LoginClaims, ServiceAccount};
 use crate::error::LoginError;
 use crate::provider::ProviderConnector;
-use crate::settings::KubernetesSettings;
+use crate::settings::{KubernetesSettings, POD_TOKEN_PATH};
 
 const TOKEN_REVIEWS: &str = "/apis/authentication.k8s.io/v1/tokenreviews";
-/// Path of this pod's service account token. The kubelet rotates the token before it expires.
-pub(crate) const OWN_TOKEN: &str = "/var/run/secrets/kubernetes.io/serviceaccount/token";
 /// JSON pointer to the annotation that overrides the service account's name.
 const SERVICE_NAME: &str = "/metadata/annotations/consul.hashicorp.com~1service-name";
 
@@ -69,9 +67,9 @@ async fn call(
     let address = settings.api.with_path(path);
     let token = match &settings.service_account_jwt {
         Some(token) => token.reveal().clone(),
-        None => std::fs::read_to_string(OWN_TOKEN).map_err(|error| {
+        None => std::fs::read_to_string(POD_TOKEN_PATH).map_err(|error| {
             LoginError::invalid_method(format!(
-                "Config.ServiceAccountJWT is not set, and {OWN_TOKEN} cannot be read: {error}"
+                "Config.ServiceAccountJWT is not set, and {POD_TOKEN_PATH} cannot be read: {error}"
             ))
         })?,
     };

@@ -15,6 +15,7 @@ mod error;
 mod kubernetes;
 mod oidc;
 mod provider;
+mod provider_metadata;
 mod settings;
 mod template;
 #[cfg(test)]

@@ -5,7 +5,6 @@
 //!
 //! See OpenID Connect Core 1.0 §3.1, RFC 6749 §4.1 and RFC 7636 (PKCE).
 
-mod metadata;
 mod state;
 
 use std::collections::BTreeMap;
@@ -22,7 +21,6 @@ use weft_outbound::{escape, form_encoded};
 use weft_proto::ids::UnixMillis;
 use weft_proto::v1;
 
-pub(crate) use metadata::ProviderMetadata;
 use state::{BrowserLogin, BrowserLoginKey};
 
 use crate::bearer_token::parse_bearer;
@@ -30,6 +28,7 @@ use crate::claim_rules::check_audience;
 use crate::claims::LoginClaims;
 use crate::error::LoginError;
 use crate::provider::{ProviderAddress, is_loopback};
+use crate::provider_metadata::ProviderMetadata;
 use crate::settings::{MethodSettings, OidcSettings};
 use crate::verifier::LoginVerifier;
 

@@ -26,6 +26,8 @@ const METHOD_TYPES: &str = "[jwt kubernetes oidc]";
 const TIME_LEEWAY_DEFAULT: i64 = 150;
 /// Default for `ClockSkewLeeway`, in seconds.
 const CLOCK_SKEW_DEFAULT: i64 = 60;
+/// Path of this pod's service account token. The kubelet rotates the token before it expires.
+pub(crate) const POD_TOKEN_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount/token";
 
 /// Validated settings of an auth method, with one variant per type.
 pub(crate) enum MethodSettings {
@@ -193,8 +195,7 @@ fn kubernetes(reader: &SettingsReader<'_>) -> Result<KubernetesSettings, LoginEr
         let message = "Config.ServiceAccountJWT is not a valid JWT";
         return Err(LoginError::invalid_method(message));
     }
-    if service_account_jwt.is_none() && !std::path::Path::new(crate::kubernetes::OWN_TOKEN).exists()
-    {
+    if service_account_jwt.is_none() && !std::path::Path::new(POD_TOKEN_PATH).exists() {
         return Err(LoginError::invalid_method(
             "Config.ServiceAccountJWT is required, unless the servers run in pods",
         ));

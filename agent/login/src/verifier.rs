@@ -16,8 +16,8 @@ use crate::bearer_token::{parse_bearer, unverified};
 use crate::claims::LoginClaims;
 use crate::error::LoginError;
 use crate::kubernetes;
-use crate::oidc::ProviderMetadata;
 use crate::provider::{HTTPS_RULE, ProviderAddress, ProviderCache, ProviderConnector};
+use crate::provider_metadata::ProviderMetadata;
 use crate::settings::{JwtSettings, KeySource, MethodSettings, canonical_config};
 use crate::token_name::check_token_name_format;
 

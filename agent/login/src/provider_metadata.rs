@@ -11,9 +11,9 @@ use serde::Deserialize;
 pub(crate) struct ProviderMetadata {
     pub(crate) issuer: String,
     pub(crate) jwks_uri: String,
-    pub(super) authorization_endpoint: Option<String>,
-    pub(super) token_endpoint: Option<String>,
-    pub(super) userinfo_endpoint: Option<String>,
+    pub(crate) authorization_endpoint: Option<String>,
+    pub(crate) token_endpoint: Option<String>,
+    pub(crate) userinfo_endpoint: Option<String>,
     token_endpoint_auth_methods_supported: Option<Vec<String>>,
 }
 
@@ -26,7 +26,7 @@ impl ProviderMetadata {
 
     /// Returns `true` if the client secret must be sent in the form body because the provider does not support HTTP
     /// Basic authentication. A provider that lists no methods is required to support Basic.
-    pub(super) fn wants_secret_in_form(&self) -> bool {
+    pub(crate) fn wants_secret_in_form(&self) -> bool {
         let methods = self.token_endpoint_auth_methods_supported.as_ref();
         methods.is_some_and(|methods| {
             let has = |name: &str| methods.iter().any(|method| method == name);
