@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use weft_proto::service_name::{ServiceName, WILDCARD};
 
 use crate::api::AgentHttpApi;
-use crate::declarations::HostDeclarations;
+use crate::host_declarations::HostDeclarations;
 use crate::placement::{Placement, Placements};
 
 /// The current owner, according to the catalog, of a service name that a project uses.

@@ -21,44 +21,13 @@ use weft_proto::service_name::ServiceName;
 use crate::api::AgentHttpApi;
 use crate::callers::{CallerResolver, NameHolder, name_holder};
 use crate::entries::{self, WantedEntries};
+use crate::host_declarations::{ContainerEntries, HostDeclarations};
 use crate::https_gateway;
-use crate::labels::DeclaredEntries;
 use crate::placement::{Placement, Placements};
 
 const RETRIES: Backoff = Backoff::new(Duration::from_millis(400), Duration::from_secs(5));
 /// Interval at which callers that are not on this host are looked up in the catalog.
 const CALLERS_INTERVAL: Duration = Duration::from_secs(5);
-
-/// The declarations of this host's containers. Projects are identified by their namespace name, and services by
-/// `PROJECT/NAME`.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct HostDeclarations {
-    /// Projects that have a labelled container, in any state.
-    pub(crate) projects: BTreeSet<String>,
-    /// Claims on service names, oldest container first.
-    pub(crate) claims: Vec<NameClaim>,
-    /// The services with `weft.shared`.
-    pub(crate) shared: BTreeSet<String>,
-    /// Declared config entries of each running mesh container, oldest first.
-    pub(crate) entries: Vec<ContainerEntries>,
-}
-
-/// A claim on a service name by a Compose container that does not set `weft.shared`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct NameClaim {
-    pub(crate) service: String,
-    pub(crate) is_running: bool,
-    /// Placement under which a previous agent process registered the service.
-    pub(crate) inherited: Option<Placement>,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct ContainerEntries {
-    pub(crate) service: String,
-    /// True if the service needs a placement. Otherwise it is registered in `default`.
-    pub(crate) is_claimed: bool,
-    pub(crate) declared: DeclaredEntries,
-}
 
 /// The outcome of applying the declarations.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

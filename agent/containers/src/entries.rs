@@ -5,19 +5,17 @@
 
 use std::collections::BTreeMap;
 
-use http::{Method, StatusCode};
 use serde_json::{Value, json};
 use weft_base::ShellCommand;
 use weft_config::definition::{LABELS_GATEWAY, LABELS_MARK, PROJECT_META};
 use weft_config::runtime::DockerAcmeConfig;
 use weft_proto::service_name::{ServiceName, WILDCARD};
 
-use crate::api::{AgentHttpApi, in_path, lacks_namespaces};
+use crate::api::{AgentHttpApi, in_path};
+use crate::config_api::{META_MARK, is_from_labels, operation, read, send};
 use crate::https_gateway::{listener_name, route_listener};
 use crate::labels::DeclaredEntries;
 
-/// Metadata key and value that mark a config entry as generated from labels.
-pub(crate) const META_MARK: (&str, &str) = ("weft-applied-by", "container-labels");
 /// Route metadata key that stores the route's gateway, host and path.
 const ROUTE_META: &str = "weft-route";
 /// Metadata key that marks a config entry as generated from a Kubernetes resource.
@@ -142,55 +140,6 @@ pub(crate) async fn write(
     conflict.map_or(Ok(()), Err)
 }
 
-pub(crate) async fn send(
-    api: &dyn AgentHttpApi,
-    service: &str,
-    operations: Vec<Value>,
-) -> Result<(), String> {
-    if operations.is_empty() {
-        return Ok(());
-    }
-    let body = Value::from(operations).to_string();
-    match api.send(Method::PUT, "/v1/txn/config", body).await? {
-        (status, _) if status.is_success() => {
-            tracing::info!(
-                service.name = service,
-                "wrote the config entries that the labels of a container declare"
-            );
-            Ok(())
-        }
-        refused => Err(refusal(refused)),
-    }
-}
-
-/// Reads a config entry, returning `Null` if it does not exist. If `is_optional` is true, also returns `Null` if the
-/// token may not read the entry, because it cannot have been generated from labels in that case.
-pub(crate) async fn read(
-    api: &dyn AgentHttpApi,
-    path: &str,
-    is_optional: bool,
-) -> Result<Value, String> {
-    match api
-        .send(Method::GET, &format!("/v1/config/{path}"), String::new())
-        .await?
-    {
-        (StatusCode::OK, body) => serde_json::from_str(&body).map_err(|error| error.to_string()),
-        (StatusCode::NOT_FOUND, _) => Ok(Value::Null),
-        (StatusCode::FORBIDDEN, _) if is_optional => Ok(Value::Null),
-        (status, _) if is_optional && lacks_namespaces(path, status) => Ok(Value::Null),
-        refused => Err(refusal(refused)),
-    }
-}
-
-fn refusal((status, body): (StatusCode, String)) -> String {
-    let remedy = if status == StatusCode::FORBIDDEN {
-        "; a join token cannot choose callers or routes: set docker.token to a token with these permissions, or remove these labels and use weft apply"
-    } else {
-        ""
-    };
-    format!("{}{remedy}", body.trim())
-}
-
 /// Returns the key of the gateway for a route. Prefers the project's gateway, then this agent's built-in gateway, then
 /// a gateway in `default`.
 async fn find_gateway(
@@ -245,10 +194,6 @@ async fn find_gateway(
     }
 }
 
-pub(crate) fn is_from_labels(entry: &Value) -> bool {
-    entry["Meta"][META_MARK.0] == META_MARK.1
-}
-
 /// Returns the service key of a config entry, or of a reference inside an entry. The namespace defaults to `own`.
 pub(crate) fn key_of(object: &Value, own: &str) -> String {
     let namespace = object["Namespace"].as_str().filter(|name| !name.is_empty());
@@ -279,12 +224,6 @@ fn with_protocol(mut entry: Value, protocol: &str, wanted: &WantedEntries) -> Va
         entry["Meta"][PROJECT_META] = owner.into();
     }
     entry
-}
-
-/// Builds a check-and-set operation for `/v1/txn/config`. The operation fails if the stored entry has changed since it
-/// was read as `was`.
-pub(crate) fn operation(verb: &str, entry: Value, was: &Value) -> Value {
-    json!({"Verb": verb, "Entry": entry, "Index": was["ModifyIndex"].as_u64().unwrap_or_default()})
 }
 
 /// The stored config entries of a service. A field is `Null` if that entry does not exist.

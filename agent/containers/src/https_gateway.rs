@@ -15,7 +15,7 @@ use weft_config::definition::LABELS_GATEWAY;
 use weft_config::runtime::DockerAcmeConfig;
 
 use crate::api::{AgentHttpApi, in_path};
-use crate::entries::{META_MARK, is_from_labels, operation, read, send};
+use crate::config_api::{META_MARK, is_from_labels, operation, read, send};
 
 const CERTIFICATE: &str = "acme-certificate";
 /// Certificate metadata key that stores the ACME settings with which the entry was written.

@@ -16,8 +16,9 @@ use weft_proto::service_name::{ServiceName, key_in};
 use weft_proto::v1;
 
 use crate::container::{Container, NetworkMode, RunningContainer, published};
-use crate::declarations::{ContainerEntries, DeclarationResults, HostDeclarations, NameClaim};
+use crate::declarations::DeclarationResults;
 use crate::former_addresses::AddressOwners;
+use crate::host_declarations::{ContainerEntries, HostDeclarations, NameClaim};
 use crate::labels::{self, DeclaredEntries, LabelledService};
 use crate::placement::{Placement, Placements};
 use crate::registration::{instance_id, registration};

@@ -11,11 +11,13 @@
 
 mod api;
 mod callers;
+mod config_api;
 mod container;
 mod declarations;
 mod engine;
 mod entries;
 mod former_addresses;
+mod host_declarations;
 mod https_gateway;
 mod instances;
 mod labels;

@@ -22,8 +22,9 @@ use weft_proto::service_name::ServiceName;
 
 use crate::api::AgentHttpApi;
 use crate::container::{BridgeNetwork, Container, RunningContainer};
-use crate::declarations::{DeclarationResults, DeclarationWriter, HostDeclarations};
+use crate::declarations::{DeclarationResults, DeclarationWriter};
 use crate::engine::{ContainerEngine, ContainerSource, EngineEvent};
+use crate::host_declarations::HostDeclarations;
 use crate::instances::{InstancePlanner, PlannedContainer};
 use crate::labels::requests_mesh;
 use crate::protection::{
