@@ -11,10 +11,9 @@ use anyhow::Context;
 use prost::Message;
 use weft_config::RuntimeConfig;
 use weft_config::runtime::TlsOptions;
-use weft_identity::cluster_ca::{
-    self, DerCertificate, SIGNER_KEY_PURPOSE, certificates, issuer_among,
-};
+use weft_identity::cluster_ca::{self, SIGNER_KEY_PURPOSE, certificates};
 use weft_identity::pki::{self, PemKeyPair};
+use weft_identity::tls::{DerCertificate, issuer_among};
 use weft_identity::{
     CertificateFields, SealedText, SealingKey, Secret, ServerKey, TlsSettings, enrolment, files,
 };

@@ -1,23 +1,19 @@
 //! Lifecycle of the cluster CA, which issues server and agent certificates (ADR 60).
 //!
-//! Creates the intermediate that renews server certificates, finds the CA that issued a chain, and updates the
-//! cluster's CA record when the CA is replaced. This module does not track machines, and the caller passes in the
-//! current time.
+//! Creates the intermediate that renews server certificates, and updates the cluster's CA record when the CA is
+//! replaced. This module does not track machines, and the caller passes in the current time.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
 use rcgen::{BasicConstraints, IsCa, KeyUsagePurpose};
-use rustls::RootCertStore;
-use rustls::server::danger::ClientCertVerifier;
+use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
-use rustls_pki_types::{CertificateDer, UnixTime};
 use weft_proto::ids::UnixMillis;
 use weft_proto::v1::ClusterCa;
 
 use crate::pki::{self, PemKeyPair, PkiError};
-use crate::tls::{TrustedClients, TrustedServers};
+use crate::tls::{DerCertificate, is_same_ca, issuer_among};
 use crate::{CertificateFields, Secret};
 
 /// Associated data used when sealing the private key of the cluster's signing intermediate.
@@ -25,9 +21,6 @@ pub const SIGNER_KEY_PURPOSE: &str = "cluster signer";
 /// Limits on the number of replaced CAs that are still trusted, and on the number of retired CAs.
 const EARLIER_ROOTS_MAX: usize = 3;
 const RETIRED_ROOTS_MAX: usize = 256;
-
-/// A DER-encoded certificate.
-pub type DerCertificate = CertificateDer<'static>;
 
 /// Error returned when a CA cannot replace the cluster's current CA.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -55,41 +48,6 @@ pub fn short_id(root: &DerCertificate) -> String {
     CertificateFields::read(root)
         .map(|fields| hex::encode(&fields.key_hash[..4]))
         .unwrap_or_default()
-}
-
-/// Returns `true` if two CA certificates have the same public key. Their validity periods may differ.
-#[must_use]
-pub fn is_same_ca(one: &DerCertificate, other: &DerCertificate) -> bool {
-    let key = |root| CertificateFields::read(root).map(|fields| fields.key_hash);
-    key(one) == key(other)
-}
-
-/// Returns the root in `roots` that verifies `chain` at time `at`. If `at` is `None`, uses the time at which the chain
-/// became valid.
-#[must_use]
-pub fn issuer_among<'r>(
-    chain: &[DerCertificate],
-    roots: &'r [DerCertificate],
-    at: Option<UnixMillis>,
-) -> Option<&'r DerCertificate> {
-    let (own, intermediates) = chain.split_first()?;
-    let starts = chain
-        .iter()
-        .filter_map(CertificateFields::read)
-        .map(|fields| fields.not_before.unsigned_abs());
-    let seconds = at.map(|at| at.get() / 1_000).or_else(|| starts.max())?;
-    let time = UnixTime::since_unix_epoch(Duration::from_secs(seconds));
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    roots.iter().find(|root| {
-        let mut store = RootCertStore::empty();
-        store.add_parsable_certificates([(*root).clone()]);
-        let store = Arc::new(store);
-        TrustedServers::new(store.clone(), &provider)
-            .verify_chain(own, intermediates, time)
-            .is_ok()
-            || TrustedClients::new(store, &provider, true)
-                .is_ok_and(|clients| clients.verify_client_cert(own, intermediates, time).is_ok())
-    })
 }
 
 /// Returns the trusted roots in `record`: the current root, and replaced roots that have not been retired.

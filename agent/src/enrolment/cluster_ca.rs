@@ -10,8 +10,9 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use weft_cluster::{ClusterCaChange, ClusterCaStatus, ClusterRoot, OperatorError, PoolMember};
-use weft_identity::cluster_ca::{self, SIGNER_KEY_PURPOSE, certificates, is_same_ca, short_id};
+use weft_identity::cluster_ca::{self, SIGNER_KEY_PURPOSE, certificates, short_id};
 use weft_identity::pki::{self, PemKeyPair};
+use weft_identity::tls::is_same_ca;
 use weft_identity::{CertificateFields, Secret};
 use weft_proto::ids::UnixMillis;
 use weft_proto::v1::stamped::Command;

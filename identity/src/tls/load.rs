@@ -15,10 +15,10 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use weft_proto::ids::UnixMillis;
 
 use super::TrustedClients;
+use super::issuer::{is_same_ca, issuer_among};
 use super::verify::server_verifier;
 use super::{LoadedTls, TlsError, TlsMinVersion, TlsSettings};
 use crate::certificate::CertificateFields;
-use crate::cluster_ca::{is_same_ca, issuer_among};
 use crate::files::{self, FileError};
 use crate::secret_file::{SecretFile, SecretFileError};
 use crate::server_pair::certified_key;

@@ -7,6 +7,7 @@
 
 mod client_config;
 mod insecure;
+mod issuer;
 mod load;
 mod trusted;
 mod verify;
@@ -26,11 +27,11 @@ use weft_proto::ids::UnixMillis;
 
 pub use client_config::{ClientIdentity, client_config};
 pub use insecure::InsecureVerifier;
+pub use issuer::{DerCertificate, is_same_ca, issuer_among};
 pub use trusted::{TrustedClients, TrustedServers};
 pub use verify::grpc_client_config;
 
 use crate::certificate::{CertificateFields, server_name};
-use crate::cluster_ca::{DerCertificate, is_same_ca, issuer_among};
 use crate::files::FileError;
 use crate::sealing::SealingKey;
 
