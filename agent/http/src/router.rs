@@ -35,11 +35,11 @@ use crate::request::cached_reads::AnswerSource;
 use crate::request::call::ApiCall;
 use crate::request::clean_path;
 use crate::request::error::ApiError;
-use crate::request::namespace::RequestedNamespace;
 use crate::request::primary_datacenter::ForwardOutcome;
 use crate::request::query::QueryString;
 use crate::request::relay::take_origin;
 use crate::request::reply::ApiReply;
+use crate::request::requested_namespace::RequestedNamespace;
 use crate::request::wan_addresses;
 use crate::request::warnings::with_warnings;
 

@@ -16,7 +16,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use weft_proto::duration_histogram::DurationHistogram;
 
-use crate::overload::write_queue::WriteQueueMetrics;
+use crate::overload::write_metrics::WriteQueueMetrics;
 use crate::route::ApiRoute;
 
 const CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];

@@ -104,7 +104,7 @@ mod tests {
     use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
-    use crate::overload::write_queue::WriteQueueMetrics;
+    use crate::overload::write_metrics::WriteQueueMetrics;
 
     const READ: &str = "GET /v1/kv/a HTTP/1.1\r\n";
     const WRITE: &str = "PUT /v1/kv/a HTTP/1.1\r\n";

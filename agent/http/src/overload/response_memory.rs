@@ -6,7 +6,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::request::error::ApiError;
@@ -66,25 +65,10 @@ fn counted_bytes(reply: &ApiReply) -> Option<u32> {
         .then(|| u32::try_from(bytes).map_or(BUDGET_BYTES, |bytes| bytes.min(BUDGET_BYTES)))
 }
 
-/// Attaches `permit` to `bytes`, so that the permit is released when the last clone of the bytes is dropped.
-pub(crate) fn holding(bytes: Bytes, permit: Option<OwnedSemaphorePermit>) -> Bytes {
-    struct CountedBody {
-        bytes: Bytes,
-        _permit: OwnedSemaphorePermit,
-    }
-    impl AsRef<[u8]> for CountedBody {
-        fn as_ref(&self) -> &[u8] {
-            &self.bytes
-        }
-    }
-    match permit {
-        Some(_permit) => Bytes::from_owner(CountedBody { bytes, _permit }),
-        None => bytes,
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+
     use super::*;
 
     #[tokio::test(start_paused = true)]

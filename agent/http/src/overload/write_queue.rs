@@ -15,11 +15,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use prometheus_client::metrics::counter::Counter;
-use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
+use super::write_metrics::WriteQueueMetrics;
 use crate::metrics::http::GaugeGuard;
 use crate::request::error::ApiError;
 use crate::transport::head_timeout::end_if_client_is_gone;
@@ -49,15 +48,6 @@ const ABANDONMENT_MAX: usize = 64 * ABANDONED_WEIGHT;
 /// Deferred connections resume when fewer than this many writes are queued.
 const ADMIT_BELOW: usize = GROUP_SIZE / 2;
 const QUEUE_FULL: &str = "the queue is full";
-
-/// Metrics of all queues.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct WriteQueueMetrics {
-    pub(crate) waiting: Gauge,
-    pub(crate) refused: Counter,
-    pub(crate) abandoned: Counter,
-    pub(crate) deferred: Gauge,
-}
 
 /// The write queues of an agent. KV and catalog writes are queued separately, so that a flood of KV writes does not
 /// delay catalog changes such as health updates.

@@ -17,9 +17,9 @@ use weft_client::views::{CatalogViews, ViewUnavailable};
 use weft_cluster::StateFreshness;
 
 use super::error::ApiError;
-use super::namespace::RequestedNamespace;
 use super::options::{CacheControl, ReadOptions};
 use super::query::{QueryString, percent_decode};
+use super::requested_namespace::RequestedNamespace;
 use crate::api::HttpApi;
 use crate::route::ApiRoute;
 use weft_proto::service_name::is_default;

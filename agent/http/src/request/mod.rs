@@ -21,6 +21,7 @@ pub(crate) mod query;
 pub(crate) mod relay;
 pub(crate) mod reply;
 pub(crate) mod request_checks;
+pub(crate) mod requested_namespace;
 pub(crate) mod rows;
 pub(crate) mod wan_addresses;
 pub(crate) mod warnings;

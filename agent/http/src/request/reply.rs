@@ -12,13 +12,12 @@ use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
 use http::header::{CONTENT_ENCODING, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, VARY};
 use http::{Response, StatusCode};
-use tokio::sync::mpsc;
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use weft_proto::json::write::pretty;
 
 use weft_cluster::RelayedBody;
 
 use crate::auth::permission_check::RowFiltering;
-use crate::overload::response_memory::holding;
 
 /// Response header with the index that the client passes to its next blocking query.
 pub(crate) const INDEX: HeaderName = HeaderName::from_static("x-consul-index");
@@ -91,7 +90,7 @@ pub(crate) struct ApiReply {
     pub(crate) headers: HeaderMap,
     pub(crate) content: ReplyContent,
     /// Permit for this response's share of the large-response memory budget.
-    pub(crate) memory: Option<tokio::sync::OwnedSemaphorePermit>,
+    pub(crate) memory: Option<OwnedSemaphorePermit>,
 }
 
 impl ApiReply {
@@ -220,7 +219,7 @@ impl ApiReply {
                 let packed = accepts_gzip && bytes.len() >= GZIP_MIN_BYTES;
                 let bytes = if packed { gzip(&bytes) } else { bytes };
                 mark_gzip(&mut headers, packed);
-                Body::from(holding(bytes, memory))
+                Body::from(attach_permit(bytes, memory))
             }
             ReplyContent::Shared(shared) => {
                 describe(&mut headers, BodyKind::Json);
@@ -232,7 +231,7 @@ impl ApiReply {
                     (true, false) => pretty(&shared.plain).into(),
                     (true, true) => gzip(&pretty(&shared.plain)),
                 };
-                Body::from(holding(bytes, memory))
+                Body::from(attach_permit(bytes, memory))
             }
         };
         let mut response = Response::new(body);
@@ -269,4 +268,21 @@ pub(crate) fn unpack(gzip: &'static [u8]) -> Bytes {
         .read_to_end(&mut plain)
         .expect("the build script has compressed it");
     plain.into()
+}
+
+/// Attaches `permit` to `bytes`, so that the permit is released when the last clone of the bytes is dropped.
+fn attach_permit(bytes: Bytes, permit: Option<OwnedSemaphorePermit>) -> Bytes {
+    struct CountedBody {
+        bytes: Bytes,
+        _permit: OwnedSemaphorePermit,
+    }
+    impl AsRef<[u8]> for CountedBody {
+        fn as_ref(&self) -> &[u8] {
+            &self.bytes
+        }
+    }
+    match permit {
+        Some(_permit) => Bytes::from_owner(CountedBody { bytes, _permit }),
+        None => bytes,
+    }
 }

@@ -10,9 +10,9 @@ use http::request::Parts;
 use http::{Method, StatusCode};
 
 use super::error::ApiError;
-use super::namespace::RequestedNamespace;
 use super::options::{check_scope, check_scope_headers};
 use super::query::{PARAMETERS_MAX, QueryString, QueryStringError, percent_decode};
+use super::requested_namespace::RequestedNamespace;
 use crate::api::HttpApi;
 use crate::overload::rates::ExceededLimit;
 use crate::route::{ApiRoute, is_local};
