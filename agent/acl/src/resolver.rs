@@ -277,7 +277,8 @@ impl TokenResolver {
         };
         // Fetch in a separate task, so that other waiters still receive the result if the first caller is cancelled.
         runtime.spawn(async move {
-            let result = guard.resolver.query_directory(guard.key).await;
+            let (key, acl_index) = guard.key;
+            let result = guard.resolver.query_directory(key, acl_index).await;
             drop(guard);
             // Sending fails for a background refresh, which has no receiver.
             let _ = sender.send(result);
@@ -285,7 +286,7 @@ impl TokenResolver {
         Some(fetch)
     }
 
-    async fn query_directory(&self, (key, acl_index): FetchKey) -> FetchResult {
+    async fn query_directory(&self, key: TokenKey, acl_index: Option<u64>) -> FetchResult {
         let started = self.clock.monotonic();
         let hash = key.as_ref().map(|hash| hash.as_slice()).unwrap_or_default();
         let result = self.directory.resolve_token(hash).await;

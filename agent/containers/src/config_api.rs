@@ -25,7 +25,7 @@ pub(crate) async fn send(
             );
             Ok(())
         }
-        refused => Err(refusal(refused)),
+        (status, body) => Err(refusal(status, &body)),
     }
 }
 
@@ -44,11 +44,11 @@ pub(crate) async fn read(
         (StatusCode::NOT_FOUND, _) => Ok(Value::Null),
         (StatusCode::FORBIDDEN, _) if is_optional => Ok(Value::Null),
         (status, _) if is_optional && lacks_namespaces(path, status) => Ok(Value::Null),
-        refused => Err(refusal(refused)),
+        (status, body) => Err(refusal(status, &body)),
     }
 }
 
-fn refusal((status, body): (StatusCode, String)) -> String {
+fn refusal(status: StatusCode, body: &str) -> String {
     let remedy = if status == StatusCode::FORBIDDEN {
         "; a join token cannot choose callers or routes: set docker.token to a token with these permissions, or remove these labels and use weft apply"
     } else {

@@ -60,7 +60,8 @@ impl DeclarationWriter {
     /// Creates a writer. `api` uses the token for containers, and `dns_api` uses the DNS token. Placements are
     /// persisted in `file`.
     pub(crate) fn new(
-        (api, dns_api): (Arc<dyn AgentHttpApi>, Arc<dyn AgentHttpApi>),
+        api: Arc<dyn AgentHttpApi>,
+        dns_api: Arc<dyn AgentHttpApi>,
         mirrors_projects: bool,
         file: Option<PathBuf>,
     ) -> (Self, watch::Receiver<DeclarationResults>) {

@@ -104,7 +104,8 @@ impl ContainerWatcher {
         Box::pin(async move {
             let (declared, to_write) = watch::channel(None);
             let (writer, results) = DeclarationWriter::new(
-                (config.api.clone(), config.dns_api.clone()),
+                config.api.clone(),
+                config.dns_api.clone(),
                 config.mirrors_projects,
                 config.names_file.clone(),
             );

@@ -625,8 +625,13 @@ fn start_role_tasks(
         ..
     } = parts;
     if let (AgentRole::Server(server, _), Some(primary)) = (role, primary) {
-        let source = (primary, access.clone());
-        let follower = PrimaryFollower::new(server.clone(), config, source, clock.clone());
+        let follower = PrimaryFollower::new(
+            server.clone(),
+            config,
+            primary,
+            access.clone(),
+            clock.clone(),
+        );
         follower.register_metrics(&mut registry.lock());
         tokio::spawn(follower.run(stop.clone()));
     }

@@ -64,7 +64,8 @@ impl PrimaryFollower {
     pub(crate) fn new(
         server: Server,
         config: &RuntimeConfig,
-        (servers, access): (PrimaryServers, AccessControl),
+        servers: PrimaryServers,
+        access: AccessControl,
         clock: Arc<dyn Clock>,
     ) -> Self {
         Self {

@@ -336,19 +336,20 @@ fn join_settings(
     let own_gossip = [network.advertise_serf_lan(), network.serf_lan];
     let own_gossip_wan = [network.advertise_serf_wan(), network.serf_wan];
     let mut retry_join = raw.retry_join.take().unwrap_or_default();
-    let mut join_token = (raw.join_token.take(), raw.join_token_file.take());
+    let mut join_token = raw.join_token.take();
+    let mut join_token_file = raw.join_token_file.take();
     let join_tokens = raw.join_tokens.take().unwrap_or_default();
     values.auto_config(
         raw.auto_config.take().unwrap_or_default(),
         server,
         &mut join_token,
+        &mut join_token_file,
         &mut retry_join,
     );
-    let join_lists = (raw.start_join.take().unwrap_or_default(), retry_join);
-
     let join = values.join(
         own_gossip,
-        join_lists,
+        raw.start_join.take().unwrap_or_default(),
+        retry_join,
         raw.retry_interval.as_deref(),
         raw.retry_max,
         raw.rejoin_after_leave,
@@ -360,7 +361,8 @@ fn join_settings(
         raw.retry_max_wan,
         raw.rejoin_after_leave,
     );
-    (join, join_wan, values.enrolment(join_token, join_tokens))
+    let enrolment = values.enrolment(join_token, join_token_file, join_tokens);
+    (join, join_wan, enrolment)
 }
 
 fn raft(
@@ -368,15 +370,12 @@ fn raft(
     raw: &mut RawConfig,
     performance: &RawPerformance,
 ) -> RuntimeRaftConfig {
-    let snapshots = (
-        raw.raft_snapshot_threshold,
-        raw.raft_snapshot_interval.as_deref(),
-        raw.raft_trailing_logs,
-    );
     values.raft(
         performance,
         &raw.raft_logstore.take().unwrap_or_default(),
-        snapshots,
+        raw.raft_snapshot_threshold,
+        raw.raft_snapshot_interval.as_deref(),
+        raw.raft_trailing_logs,
     )
 }
 
@@ -403,12 +402,12 @@ fn leave_settings(
 
 fn log(values: &mut ConfigBuilder<'_>, raw: &mut RawConfig) -> LogConfig {
     let log = values.log(
-        (raw.log_level.as_deref(), raw.log_json, raw.log_file.take()),
-        (
-            raw.log_rotate_bytes,
-            raw.log_rotate_duration.as_deref(),
-            raw.log_rotate_max_files,
-        ),
+        raw.log_level.as_deref(),
+        raw.log_json,
+        raw.log_file.take(),
+        raw.log_rotate_bytes,
+        raw.log_rotate_duration.as_deref(),
+        raw.log_rotate_max_files,
     );
     let system = [
         "KERN", "USER", "MAIL", "DAEMON", "AUTH", "SYSLOG", "LPR", "NEWS", "UUCP", "CRON",

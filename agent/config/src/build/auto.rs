@@ -20,7 +20,8 @@ impl ConfigBuilder<'_> {
         &mut self,
         raw: RawAutoConfig,
         server: bool,
-        (token, token_file): &mut (Option<String>, Option<String>),
+        token: &mut Option<String>,
+        token_file: &mut Option<String>,
         retry_join: &mut Vec<String>,
     ) {
         if raw

@@ -156,7 +156,8 @@ impl ConfigBuilder<'_> {
     pub(super) fn join(
         &mut self,
         own: [SocketAddr; 2],
-        (mut start_join, mut retry_join): (Vec<String>, Vec<String>),
+        mut start_join: Vec<String>,
+        mut retry_join: Vec<String>,
         interval: Option<&str>,
         max: Option<i64>,
         rejoin_after_leave: Option<bool>,
@@ -179,7 +180,8 @@ impl ConfigBuilder<'_> {
 
     pub(super) fn enrolment(
         &mut self,
-        (token, token_file): (Option<String>, Option<String>),
+        token: Option<String>,
+        token_file: Option<String>,
         raw: RawJoinTokens,
     ) -> EnrolmentConfig {
         let certificate = Self::path(raw.cert_file);

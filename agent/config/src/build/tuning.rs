@@ -23,7 +23,9 @@ impl ConfigBuilder<'_> {
         &mut self,
         performance: &RawPerformance,
         store: &RawLogStore,
-        (threshold, interval, trailing): (Option<i64>, Option<&str>, Option<i64>),
+        snapshot_threshold: Option<i64>,
+        snapshot_interval: Option<&str>,
+        trailing_logs: Option<i64>,
     ) -> RuntimeRaftConfig {
         let segment = store.wal.as_ref().and_then(|wal| wal.segment_size_mb);
         RuntimeRaftConfig {
@@ -34,14 +36,19 @@ impl ConfigBuilder<'_> {
                 1,
                 1..=10,
             ),
-            snapshot_threshold: self.count_u64("raft_snapshot_threshold", threshold, 16_384, 1),
+            snapshot_threshold: self.count_u64(
+                "raft_snapshot_threshold",
+                snapshot_threshold,
+                16_384,
+                1,
+            ),
             snapshot_interval: self.duration_at_least(
                 "raft_snapshot_interval",
-                interval,
+                snapshot_interval,
                 "30s",
                 "100ms",
             ),
-            trailing_logs: self.count_u64("raft_trailing_logs", trailing, 10_240, 0),
+            trailing_logs: self.count_u64("raft_trailing_logs", trailing_logs, 10_240, 0),
             backend: self.log_backend(store.backend.as_deref()),
             segment_size_bytes: u64::from(self.count_u32(
                 "raft_logstore.wal.segment_size_mb",
@@ -440,8 +447,12 @@ impl ConfigBuilder<'_> {
 
     pub(super) fn log(
         &mut self,
-        (level, json, file): (Option<&str>, Option<bool>, Option<String>),
-        (bytes, duration, files): (Option<i64>, Option<&str>, Option<i64>),
+        level: Option<&str>,
+        json: Option<bool>,
+        file: Option<String>,
+        rotate_bytes: Option<i64>,
+        rotate_duration: Option<&str>,
+        rotate_max_files: Option<i64>,
     ) -> LogConfig {
         let levels = [
             ("TRACE", MinimumLogLevel::Trace),
@@ -451,15 +462,15 @@ impl ConfigBuilder<'_> {
             ("ERR", MinimumLogLevel::Error),
             ("ERROR", MinimumLogLevel::Error),
         ];
-        let rotate_bytes = self.count_u64("log_rotate_bytes", bytes, 0, 0);
-        let kept = self.count("log_rotate_max_files", files, 0, -1..=1_000_000);
+        let rotate_bytes = self.count_u64("log_rotate_bytes", rotate_bytes, 0, 0);
+        let kept = self.count("log_rotate_max_files", rotate_max_files, 0, -1..=1_000_000);
         LogConfig {
             level: self.choice("log_level", level, &levels, MinimumLogLevel::Info),
             json: json.unwrap_or(false),
             syslog_facility: None,
             file: Self::path(file),
             rotate_bytes: (rotate_bytes > 0).then_some(rotate_bytes),
-            rotate_duration: self.duration("log_rotate_duration", duration, "24h"),
+            rotate_duration: self.duration("log_rotate_duration", rotate_duration, "24h"),
             // As in Consul, 0 keeps all files and −1 keeps none.
             rotate_max_files: (kept != 0).then(|| u32::try_from(kept).unwrap_or(0)),
         }

@@ -86,7 +86,7 @@ impl TestHost {
 
     fn start(api: Arc<FakeApi>, mirrors_projects: bool, file: Option<PathBuf>) -> Self {
         let (writer, results) =
-            DeclarationWriter::new((api.clone(), api.clone()), mirrors_projects, file);
+            DeclarationWriter::new(api.clone(), api.clone(), mirrors_projects, file);
         let planner = InstancePlanner::new(PathBuf::new(), mirrors_projects, []);
         Self {
             api,

@@ -39,9 +39,3 @@ impl RunResult {
         }
     }
 }
-
-impl From<(CheckStatus, String)> for RunResult {
-    fn from((status, output): (CheckStatus, String)) -> Self {
-        Self::of(status, output)
-    }
-}

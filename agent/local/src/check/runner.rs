@@ -230,9 +230,8 @@ impl CheckTask {
                 return script::run(check, limit, output_max, permit).await;
             }
             CheckKind::Udp(check) => {
-                return udp::run(check, limit, &self.settings.connector)
-                    .await
-                    .into();
+                let (status, output) = udp::run(check, limit, &self.settings.connector).await;
+                return RunResult::of(status, output);
             }
             CheckKind::OsService(check) => {
                 let program = os_service::SYSTEMCTL;

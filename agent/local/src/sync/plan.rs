@@ -250,8 +250,9 @@ impl CatalogWritePlanner<'_> {
             }
             self.table.unsynced.forget_service(&id);
             let mut checks = self.table.unsynced.checks_of(&id);
-            checks.retain(|key| {
-                self.wants_check(key) && self.check_token(key).secret == token.secret
+            checks.retain(|(service, check)| {
+                self.wants_check(service, check)
+                    && self.check_token(service, check).secret == token.secret
             });
             // The remaining checks wait until this write has finished, because commands may be applied in any
             // order.
@@ -274,11 +275,12 @@ impl CatalogWritePlanner<'_> {
             if self.busy.has_check(&key.1) || service.is_some_and(|entry| !entry.in_sync) {
                 continue;
             }
-            if !self.wants_check(key) {
+            let (service, check) = key;
+            if !self.wants_check(service, check) {
                 stale.push(key.clone());
                 continue;
             }
-            let token = self.check_token(key);
+            let token = self.check_token(service, check);
             if node_part(self.table, &token) != NodePart::Awaited {
                 let batch = ready.entry(token.secret.clone());
                 batch.or_insert((token, Vec::new())).1.push(key.clone());
@@ -299,18 +301,18 @@ impl CatalogWritePlanner<'_> {
     }
 
     /// Returns `true` if the check exists, belongs to this service and needs to be written.
-    fn wants_check(&self, (service, id): &(String, String)) -> bool {
+    fn wants_check(&self, service: &str, id: &str) -> bool {
         let entry = self.table.checks.get(id);
         entry.is_some_and(|entry| {
             !entry.in_sync
                 && !entry.blocked
                 && !self.busy.has_check(id)
-                && lowercase_id(&entry.definition.service_id) == service.as_str()
+                && lowercase_id(&entry.definition.service_id) == service
         })
     }
 
     /// Returns the token for writing an existing check.
-    fn check_token(&self, (service, id): &(String, String)) -> WriteToken {
+    fn check_token(&self, service: &str, id: &str) -> WriteToken {
         let service = self.table.services.get(service);
         let own = self.table.checks.get(id);
         self.table.tokens.for_check(
