@@ -105,7 +105,7 @@ impl ServerIdentity {
             .as_deref()
             .context("tls.internal_rpc has no ca_file")?;
         let with = |(certificate, key): (PathBuf, PathBuf)| {
-            let signer = pki::read_pair((&certificate, &key))?;
+            let signer = pki::read_pair(&certificate, &key)?;
             verified_renewal(old, public_key, &signer, &read_certificates(ca_file), now)
         };
         let stem = ca_file.file_stem().unwrap_or_default().to_string_lossy();

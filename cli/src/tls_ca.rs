@@ -264,7 +264,7 @@ async fn retire(client: AgentHttpClient, args: &RetireCaArgs) -> CliResult {
 
 fn signer_request(files: &CaFileArgs) -> Result<ClusterSignerBody, CliFailure> {
     let named = (files.ca.as_path(), files.key.as_path());
-    let ca = pki::read_pair(named).map_err(|cause| {
+    let ca = pki::read_pair(&files.ca, &files.key).map_err(|cause| {
         negative(cause).hint(
             "run this command in the directory that contains the files of the CA, or specify the \
              files with -ca and -key",

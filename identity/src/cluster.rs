@@ -176,8 +176,15 @@ pub fn init(request: &InitRequest, now: UnixMillis) -> Result<InitSummary, InitE
             now,
         )?);
     }
-    let place = (&*request.datacenter, &*request.domain);
-    let signer = enrolment::create_signer(place, days, &ca, (&plan.ca.0, &plan.ca.1), now)?;
+
+    let signer = enrolment::create_signer(
+        &request.datacenter,
+        &request.domain,
+        days,
+        &ca,
+        (&plan.ca.0, &plan.ca.1),
+        now,
+    )?;
     let server_signer = create_server_signer(&ca, (&plan.ca.0, &plan.ca.1), now)?;
     files::create_directory(&request.directory, PRIVATE_DIRECTORY)?;
     pki::write_pair(&plan.ca, &ca)?;

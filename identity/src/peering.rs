@@ -205,7 +205,7 @@ mod tests {
         let request = create_request(&id.to_string()).unwrap();
         let public_key = csr_public_key(&request.request).unwrap();
         let names = [name.to_string()];
-        let leaf = authority.sign_gateway_leaf((&id, &names), &public_key, lifetime, now);
+        let leaf = authority.sign_gateway_leaf(&id, &names, &public_key, lifetime, now);
         let config = server_config(&leaf.unwrap().certificate, &request.key).unwrap();
         (root.certificate, config)
     }

@@ -381,7 +381,7 @@ pub fn write_cert(
     ca: (&Path, &Path),
     now: UnixMillis,
 ) -> Result<(PathBuf, PathBuf), PkiError> {
-    let pems = read_pair(ca)?;
+    let pems = read_pair(ca.0, ca.1)?;
     let made = create_cert(request, &pems, ca, now)?;
     let pair = cert_files(directory, request)?;
     write_pair(&pair, &made)?;
@@ -392,7 +392,7 @@ pub fn write_cert(
 ///
 /// Fails with [`PkiError::File`] if a file cannot be read, or with [`PkiError::Ca`] or [`PkiError::CaKey`] if it is not
 /// valid UTF-8.
-pub fn read_pair((certificate, key): (&Path, &Path)) -> Result<PemKeyPair, PkiError> {
+pub fn read_pair(certificate: &Path, key: &Path) -> Result<PemKeyPair, PkiError> {
     let text = String::from_utf8(files::read(certificate)?).map_err(|_| PkiError::Ca {
         path: certificate.display().to_string(),
     })?;

@@ -132,10 +132,6 @@ impl EnrolmentService {
         );
     }
 
-    fn datacenter_and_domain(&self) -> (&str, &str) {
-        (&self.datacenter, &self.domain)
-    }
-
     /// Creates a join token. See [`weft_cluster::ClusterOperator::join_ticket`].
     pub(crate) async fn ticket(&self, wanted: v1::JoinTicket) -> Result<JoinTicket, OperatorError> {
         if !matches!(self.signer(), Some(Ok(_))) {
@@ -154,7 +150,7 @@ impl EnrolmentService {
             "" => (wanted.node.as_str(), wanted.node.clone(), "be"),
             prefix => (prefix, format!("{prefix}1"), "begin"),
         };
-        enrolment::agent_certificate_name(&example, self.datacenter_and_domain()).map_err(
+        enrolment::agent_certificate_name(&example, &self.datacenter, &self.domain).map_err(
             |_| {
                 invalid(format!(
                     "{node:?} cannot {what} the name of a node with a certificate: use letters, \
@@ -310,7 +306,7 @@ impl EnrolmentService {
         if !request.server_proof.is_empty() {
             return self.renew_server(&request, facts);
         }
-        let name = enrolment::agent_certificate_name(&request.node, self.datacenter_and_domain())
+        let name = enrolment::agent_certificate_name(&request.node, &self.datacenter, &self.domain)
             .map_err(|cause| EnrolmentRefusal::new("join.node_name", cause.to_string()))?;
         // Verify that this server can sign before redeeming the join token, so that the token is not wasted.
         if self.sign(&request).is_err() {
@@ -446,7 +442,8 @@ impl EnrolmentService {
             .machine_grant(&request.node, &enrolment::secret_hash(&request.public_key));
         let signed = signer.with_grant(grant.as_ref()).sign(
             &request.node,
-            self.datacenter_and_domain(),
+            &self.datacenter,
+            &self.domain,
             &request.public_key,
             self.lifetime,
             self.clock.wall(),

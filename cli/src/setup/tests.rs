@@ -116,7 +116,7 @@ impl TestMachine {
     /// Simulates the first start of a client agent in the cluster `ours`.
     fn join(&mut self, node: &str) {
         let (certificate, key) = pki::ca_files(&self.path("ours"), "consul");
-        let ca = pki::read_pair((&certificate, &key)).unwrap();
+        let ca = pki::read_pair(&certificate, &key).unwrap();
         let mut request = CertRequest::new(CertKind::Client, "dc1", "consul");
         request.dns_names = vec![format!("{node}.client.dc1.consul")];
         let own = pki::create_cert(&request, &ca, (&certificate, &key), self.host.now).unwrap();

@@ -408,14 +408,15 @@ impl Authority {
         lifetime: Duration,
         now: UnixMillis,
     ) -> Result<SignedLeafCertificate, AuthorityError> {
-        self.sign_gateway_leaf((id, &[]), public_key, lifetime, now)
+        self.sign_gateway_leaf(id, &[], public_key, lifetime, now)
     }
 
     /// Like [`Authority::sign_leaf`], but also adds SANs for the host names that clients outside the mesh use, such as
     /// `*.ingress.consul`.
     pub fn sign_gateway_leaf(
         &self,
-        (id, host_names): (&SpiffeId, &[String]),
+        id: &SpiffeId,
+        host_names: &[String],
         public_key: &[u8],
         lifetime: Duration,
         now: UnixMillis,

@@ -237,9 +237,8 @@ mod tests {
             lifetime: HOUR,
         };
         let check = |signer: &Authority, leaf: WantedLeaf<'_>, at: UnixMillis| {
-            let names = (leaf.id, leaf.host_names);
             let signed = signer
-                .sign_gateway_leaf(names, leaf.public_key, leaf.lifetime, at)
+                .sign_gateway_leaf(leaf.id, leaf.host_names, leaf.public_key, leaf.lifetime, at)
                 .unwrap();
             let checked = wanted.check_issued(&signed.certificate, ours.certificate(), NOW);
             checked.map(|checked| assert_eq!(checked.serial, signed.serial))

@@ -71,7 +71,7 @@ impl AgentCertificateSigner {
     ///
     /// Fails with [`SignerError::Pair`] or [`SignerError::Expired`].
     pub fn load(files: (&Path, &Path), now: UnixMillis) -> Result<Self, SignerError> {
-        Self::new(pki::read_pair(files)?, files, now)
+        Self::new(pki::read_pair(files.0, files.1)?, files, now)
     }
 
     /// Like [`Self::load`], but takes PEM data that is already in memory. `files` is used only in error messages.
@@ -124,7 +124,8 @@ impl AgentCertificateSigner {
     pub fn sign(
         &self,
         node: &str,
-        (datacenter, domain): (&str, &str),
+        datacenter: &str,
+        domain: &str,
         public_key: &[u8],
         lifetime: Duration,
         now: UnixMillis,
@@ -134,7 +135,7 @@ impl AgentCertificateSigner {
             SubjectPublicKeyInfo::from_der(public_key).map_err(|_| SignerError::PublicKey)?,
         );
         let role = client_name(datacenter, domain);
-        let name = agent_certificate_name(node, (datacenter, domain))?;
+        let name = agent_certificate_name(node, datacenter, domain)?;
         let mut params = pki::params_for(&name, pki::serial()?, lifetime, now);
         for name in [name.as_str(), &role, LOCALHOST] {
             let text = name.try_into().map_err(|_| PkiError::Name {
@@ -222,7 +223,8 @@ impl PublicKeyData for AgentPublicKey {
 /// Fails with [`PkiError::Name`] if the result is not a valid DNS name.
 pub fn agent_certificate_name(
     node: &str,
-    (datacenter, domain): (&str, &str),
+    datacenter: &str,
+    domain: &str,
 ) -> Result<String, PkiError> {
     let name = format!("{node}.{}", client_name(datacenter, domain)).to_ascii_lowercase();
     pki::check_name(&name)?;
@@ -241,7 +243,8 @@ pub fn client_name(datacenter: &str, domain: &str) -> String {
 /// `named` contains the CA's file paths, which are used only in error messages. Returns the same errors as
 /// [`pki::create_cert`].
 pub fn create_signer(
-    (datacenter, domain): (&str, &str),
+    datacenter: &str,
+    domain: &str,
     days: u32,
     ca: &PemKeyPair,
     named: (&Path, &Path),
@@ -291,7 +294,8 @@ mod tests {
     use crate::tls::{TlsContext, TlsSettings};
 
     const LIMIT: Duration = Duration::from_secs(20);
-    const PLACE: (&str, &str) = ("dc1", "consul");
+    const DATACENTER: &str = "dc1";
+    const DOMAIN: &str = "consul";
     const HOUR: Duration = Duration::from_secs(3_600);
 
     fn now() -> UnixMillis {
@@ -313,8 +317,8 @@ mod tests {
             let ca = pki::write_ca(root.path(), &CaRequest::new("consul"), now()).unwrap();
             let request = CertRequest::new(CertKind::Server, "dc1", "consul");
             let server = pki::write_cert(root.path(), &request, (&ca.0, &ca.1), now()).unwrap();
-            let pems = pki::read_pair((&ca.0, &ca.1)).unwrap();
-            let made = create_signer(PLACE, 30, &pems, (&ca.0, &ca.1), now()).unwrap();
+            let pems = pki::read_pair(&ca.0, &ca.1).unwrap();
+            let made = create_signer(DATACENTER, DOMAIN, 30, &pems, (&ca.0, &ca.1), now()).unwrap();
             let files = signer_files(root.path(), "consul");
             pki::write_pair(&files, &made).unwrap();
             let signer = AgentCertificateSigner::load((&files.0, &files.1), now()).unwrap();
@@ -351,7 +355,9 @@ mod tests {
             since: UnixMillis,
         ) -> (PathBuf, PathBuf) {
             let (key, public) = pki::create_key().unwrap();
-            let issued = signer.sign("Web-1", PLACE, &public, HOUR, since).unwrap();
+            let issued = signer
+                .sign("Web-1", DATACENTER, DOMAIN, &public, HOUR, since)
+                .unwrap();
             let files = (
                 self.root.path().join("agent.pem"),
                 self.root.path().join("agent-key.pem"),
@@ -406,7 +412,7 @@ mod tests {
         let fixture = TestClusterFiles::new();
         // Simulate an attacker who has stolen a server's disk and uses the signer's key to issue a server certificate.
         let (cert, key) = signer_files(fixture.root.path(), "consul");
-        let pems = pki::read_pair((&cert, &key)).unwrap();
+        let pems = pki::read_pair(&cert, &key).unwrap();
         let request = CertRequest::new(CertKind::Server, "dc1", "consul");
         let forged = pki::create_cert(&request, &pems, (&cert, &key), now()).unwrap();
         let files = (
@@ -444,9 +450,10 @@ mod tests {
             let named = (&*ca.0, &*ca.1);
             // The signer's certificate is valid for only one day, so it has expired as well.
             let pair = create_signer(
-                PLACE,
+                DATACENTER,
+                DOMAIN,
                 1,
-                &pki::read_pair(named).unwrap(),
+                &pki::read_pair(&ca.0, &ca.1).unwrap(),
                 named,
                 days_ago(days),
             )
@@ -484,7 +491,7 @@ mod tests {
         let fixture = TestClusterFiles::new();
         let (_, public) = pki::create_key().unwrap();
         let sign = |node: &str, key: &[u8], at: UnixMillis| {
-            let made = fixture.signer.sign(node, PLACE, key, HOUR, at);
+            let made = fixture.signer.sign(node, DATACENTER, DOMAIN, key, HOUR, at);
             made.map(|issued| issued.not_after)
                 .map_err(|cause| cause.to_string())
         };

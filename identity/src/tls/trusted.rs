@@ -51,13 +51,8 @@ impl TrustedServers {
             )
         });
         usual.or_else(|why| {
-            verify_directly(
-                own,
-                KeyPurpose::Server,
-                (&self.roots, &self.algorithms),
-                now,
-            )
-            .unwrap_or(Err(why))
+            verify_directly(own, KeyPurpose::Server, &self.roots, &self.algorithms, now)
+                .unwrap_or(Err(why))
         })
     }
 }
@@ -159,9 +154,14 @@ impl ClientCertVerifier for TrustedClients {
         self.usual
             .verify_client_cert(end_entity, intermediates, now)
             .or_else(|why| {
-                let trusted = (&*self.roots, &self.algorithms);
-                verify_directly(end_entity, KeyPurpose::Client, trusted, now)
-                    .unwrap_or(Err(why))?;
+                verify_directly(
+                    end_entity,
+                    KeyPurpose::Client,
+                    &self.roots,
+                    &self.algorithms,
+                    now,
+                )
+                .unwrap_or(Err(why))?;
                 Ok(ClientCertVerified::assertion())
             })
     }
@@ -182,7 +182,8 @@ enum KeyPurpose {
 fn verify_directly(
     own: &CertificateDer<'_>,
     purpose: KeyPurpose,
-    (roots, algorithms): (&RootCertStore, &WebPkiSupportedAlgorithms),
+    roots: &RootCertStore,
+    algorithms: &WebPkiSupportedAlgorithms,
     now: UnixTime,
 ) -> Option<Result<(), Error>> {
     let (_, certificate) = X509Certificate::from_der(own).ok()?;

@@ -134,7 +134,8 @@ fn server_keys(datacenter: &str, now: UnixMillis) -> anyhow::Result<TextMap> {
         now,
     )?;
     let signer = create_signer(
-        (datacenter, DOMAIN),
+        datacenter,
+        DOMAIN,
         DAYS,
         &ca,
         (Path::new("ca.crt"), Path::new("ca.key")),

@@ -63,10 +63,13 @@ impl CaProvider for BuiltInSigner {
         wanted: &WantedLeaf<'_>,
         now: UnixMillis,
     ) -> Result<SignedLeafCertificate, CaError> {
-        let names = (wanted.id, wanted.host_names);
-        let mut leaf =
-            self.authority
-                .sign_gateway_leaf(names, wanted.public_key, wanted.lifetime, now)?;
+        let mut leaf = self.authority.sign_gateway_leaf(
+            wanted.id,
+            wanted.host_names,
+            wanted.public_key,
+            wanted.lifetime,
+            now,
+        )?;
         leaf.certificate.push_str(&self.intermediate);
         Ok(leaf)
     }

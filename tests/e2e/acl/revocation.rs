@@ -223,7 +223,7 @@ fn servers_renew_certificates_when_only_one_server_has_ca_key() {
             weft_identity::enrolment::renew_server_certificate(
                 &facts,
                 &key,
-                &weft_identity::pki::read_pair((&ca, &ca_key)).unwrap(),
+                &weft_identity::pki::read_pair(&ca, &ca_key).unwrap(),
                 now,
             )
             .unwrap(),

@@ -89,8 +89,10 @@ impl TestCertifiedKey {
 /// messages, or "accepted" on success.
 async fn handshake(
     version: &'static SupportedProtocolVersion,
-    (server, trusted_by_client): (&TestCertifiedKey, &TestCertifiedKey),
-    (client, trusted_by_server): (&TestCertifiedKey, &TestCertifiedKey),
+    server: &TestCertifiedKey,
+    trusted_by_client: &TestCertifiedKey,
+    client: &TestCertifiedKey,
+    trusted_by_server: &TestCertifiedKey,
 ) -> String {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let clients = TrustedClients::new(trusted_by_server.as_roots(), &provider, true).unwrap();
@@ -136,7 +138,7 @@ async fn self_signed_certificate_is_accepted_only_if_trusted_and_valid() {
         });
     });
     for version in [&TLS12, &TLS13] {
-        for (server, client, expected) in [
+        for ((server, server_root), (client, client_root), expected) in [
             ((&plain, &plain), (&of_a_client, &of_a_client), "accepted"),
             ((&untrusted, &plain), (&plain, &plain), "CaUsedAsEndEntity"),
             ((&plain, &plain), (&untrusted, &plain), "CaUsedAsEndEntity"),
@@ -158,7 +160,7 @@ async fn self_signed_certificate_is_accepted_only_if_trusted_and_valid() {
                 "CaUsedAsEndEntity",
             ),
         ] {
-            let found = handshake(version, server, client).await;
+            let found = handshake(version, server, server_root, client, client_root).await;
             assert!(
                 found.contains(expected),
                 "{version:?}: {found}, not {expected}"
@@ -176,13 +178,13 @@ async fn x509_v1_certificate_must_be_signed_by_trusted_root() {
     let expired = authority.issue_version_1("210101000000Z");
     let usual = (&authority, &authority);
     for version in [&TLS12, &TLS13] {
-        for (server, client, expected) in [
+        for ((server, server_root), (client, client_root), expected) in [
             (usual, (&issued, &authority), "accepted"),
             (usual, (&foreign, &authority), "UnknownIssuer"),
             (usual, (&expired, &authority), "Expired"),
             ((&issued, &authority), usual, "NotValidForName"),
         ] {
-            let found = handshake(version, server, client).await;
+            let found = handshake(version, server, server_root, client, client_root).await;
             assert!(
                 found.contains(expected),
                 "{version:?}: {found}, not {expected}"
