@@ -32,9 +32,10 @@ use crate::migration::consul_client::FOR_CONSUL;
 use crate::migration::forward::{MigrationRequest, refuse_late_copy};
 use crate::request::body::SharedBodyWarnings;
 use crate::request::cached_reads::AnswerSource;
-use crate::request::call::ApiCall;
+use crate::request::call::{ApiCall, ReceivedRequest};
 use crate::request::clean_path;
 use crate::request::error::ApiError;
+use crate::request::origin::RequestOrigin;
 use crate::request::primary_datacenter::ForwardOutcome;
 use crate::request::query::QueryString;
 use crate::request::relay::take_origin;
@@ -393,6 +394,10 @@ async fn dispatch(
     let route = &routed.route;
     let is_forwarded = source.forwarded_by.is_some();
     let client = source.connection.client;
+    let origin = RequestOrigin {
+        client,
+        forwarded_by: source.forwarded_by.as_deref(),
+    };
     let parsed = api.parse_query(route, &head, summary);
     facts.note_path_name(route, path, parsed.as_ref().ok().map(|(_, named)| named));
     if !is_forwarded {
@@ -404,9 +409,7 @@ async fn dispatch(
     let (query, namespace) = parsed?;
     facts.pretty |= query.has("pretty");
     if let Some(datacenter) = api.other_datacenter(path, &query) {
-        let request = (head, source.body);
-        let origin = (client, source.forwarded_by.as_deref());
-        let answer = api.forward_to_datacenter(datacenter, request, &query, origin);
+        let answer = api.forward_to_datacenter(datacenter, head, source.body, &query, origin);
         // Box the future, because it is large and only cross-datacenter requests need it.
         let answer = Box::pin(answer).await;
         facts.is_relayed = answer.is_ok();
@@ -418,11 +421,11 @@ async fn dispatch(
             AnswerSource::Agent => {}
             AnswerSource::View(pinned) => view = Some(pinned),
             AnswerSource::Servers => {
-                let request = (head, source.body);
                 facts.is_relayed = true;
-                let origin = (client, None);
+                let origin = RequestOrigin::direct(client);
+                let answer = api.forward_to_server(relay, head, source.body, &query, origin);
                 // Box the future, because inlining it would double the size of every request's future.
-                return Box::pin(api.forward_to_server(relay, request, &query, origin)).await;
+                return Box::pin(answer).await;
             }
         }
     }
@@ -448,7 +451,7 @@ async fn dispatch(
     } else if phase == MigrationPhase::Finished {
         refuse_late_copy(route, &head)?;
     }
-    let origin = (client, is_forwarded);
+
     if let (Some(primary), false) = (api.deps.primary.as_deref(), head.method == Method::GET) {
         let change = api.forward_to_primary(primary, route, &head, body, &query, origin);
         // Box the future, because it is large and only writes in a secondary datacenter need it.
@@ -471,9 +474,14 @@ async fn dispatch(
         trail.set_caller(&caller.authorizer);
     }
     let other_key = redirect_to_clean_key(&head);
-    let origin = (client, source.forwarded_by);
-    let caller = (caller, facts.trail.clone());
-    let mut call = ApiCall::new(Arc::clone(api), route, (head, body), query, origin, caller);
+    let request = ReceivedRequest {
+        head,
+        body,
+        query,
+        client,
+        forwarded_by: source.forwarded_by,
+    };
+    let mut call = ApiCall::new(Arc::clone(api), route, request, caller, facts.trail.clone());
     call.view = view;
     call.requested_namespace = namespace;
     call.guard.reads_imports = call.peer().is_some();
@@ -534,7 +542,7 @@ async fn forward_to_consul(
         ));
     }
     api.check_audit_log(route)?;
-    let origin = (request.client, request.forwarded_by.is_some());
+    let origin = request.origin();
     if let Some(trail) = &facts.trail
         && let Ok(caller) = api
             .resolve_caller(route, query, &head.headers, origin)

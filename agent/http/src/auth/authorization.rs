@@ -66,7 +66,9 @@ impl TokenEnforcement {
     fn note_default(
         &self,
         authorizer: impl FnOnce() -> Arc<dyn Authorizer>,
-        (resource, name, access): (AclResource, &[u8], AclAccess),
+        resource: AclResource,
+        name: &[u8],
+        access: AclAccess,
     ) {
         // The bit set fits in a `u64`: there are three access levels and fewer than 21 resource types.
         let kind = 1_u64 << (resource as u32 * 3 + access as u32);
@@ -269,8 +271,12 @@ impl RouteAuthorization {
             .hidden_rows
             .store(hidden_rows, Ordering::Relaxed);
         for check in &filtering.by_default {
-            let check = (check.resource, &*check.name, check.access);
-            enforcement.note_default(|| self.authorizer(), check);
+            enforcement.note_default(
+                || self.authorizer(),
+                check.resource,
+                &check.name,
+                check.access,
+            );
         }
     }
 
@@ -290,7 +296,7 @@ impl RouteAuthorization {
             Some(renewed) => renewed.read().allows(resource, name, access),
         };
         if decision.allowed && decision.by_default {
-            enforcement.note_default(|| self.authorizer(), (resource, name, access));
+            enforcement.note_default(|| self.authorizer(), resource, name, access);
         }
         decision
     }

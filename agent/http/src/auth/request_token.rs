@@ -15,6 +15,7 @@ use weft_catalog::acl::Authorizer;
 
 use crate::api::HttpApi;
 use crate::request::error::ApiError;
+use crate::request::origin::RequestOrigin;
 use crate::request::query::QueryString;
 use crate::route::{ApiRoute, RequiredPermission};
 
@@ -79,7 +80,7 @@ impl HttpApi {
         route: &ApiRoute,
         query: &QueryString,
         headers: &HeaderMap,
-        (client, is_forwarded): (Option<IpAddr>, bool),
+        origin: RequestOrigin<'_>,
     ) -> Result<RequestCaller, ApiError> {
         if !self.deps.access.is_enabled() {
             return Ok(RequestCaller {
@@ -91,14 +92,14 @@ impl HttpApi {
         }
         let acl_index = self.deps.access.acl_index();
         let sent = sent_token(query, headers);
-        let default_token = if sent.is_empty() && !is_forwarded {
+        let default_token = if sent.is_empty() && !origin.is_forwarded() {
             self.default_token()
-                .or_else(|| self.machine_token(route.path, headers, client))
+                .or_else(|| self.machine_token(route.path, headers, origin.client))
         } else {
             None
         };
-        let uses_default =
-            default_token.is_some() || (is_forwarded && headers.contains_key(DEFAULT_TOKEN_ADDED));
+        let uses_default = default_token.is_some()
+            || (origin.is_forwarded() && headers.contains_key(DEFAULT_TOKEN_ADDED));
         let secret = default_token.as_deref().unwrap_or(sent);
         let authorizer = match route.permission {
             // Public ACL endpoints may need the caller's token, but ignore resolution errors so that login works with

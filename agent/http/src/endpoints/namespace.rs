@@ -23,6 +23,7 @@ use crate::request::call::{ApiCall, parse_bool};
 use crate::request::error::ApiError;
 use crate::request::namespace::{invalid, may_see_namespace};
 use crate::request::options::refuse_enterprise_scope;
+use crate::request::origin::RequestOrigin;
 use crate::request::query::QueryString;
 use crate::request::reply::ApiReply;
 
@@ -158,10 +159,13 @@ async fn exists(call: &ApiCall, name: &str) -> Option<bool> {
     };
     let request = http::Request::get(format!("/v1/namespace/{name}"));
     let request = request.header("x-consul-token", call.token()).body(());
-    let request = (request.ok()?.into_parts().0, RelayBody::Whole(Bytes::new()));
+    let (head, ()) = request.ok()?.into_parts();
+    let body = RelayBody::Whole(Bytes::new());
     let query = QueryString::default();
-    let origin = (call.client_address(), None);
-    let reply = call.api.forward_to_server(relay, request, &query, origin);
+    let origin = RequestOrigin::direct(call.client_address());
+    let reply = call
+        .api
+        .forward_to_server(relay, head, body, &query, origin);
     Some(reply.await.ok()?.status != StatusCode::NOT_FOUND)
 }
 

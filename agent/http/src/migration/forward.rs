@@ -33,6 +33,7 @@ use crate::auth::request_token::{TOKEN, sent_token};
 use crate::request::call::parse_bool;
 use crate::request::error::ApiError;
 use crate::request::options::ReadOptions;
+use crate::request::origin::RequestOrigin;
 use crate::request::primary_datacenter::ForwardOutcome;
 use crate::request::query::{QueryString, percent_decode};
 use crate::request::reply::ApiReply;
@@ -172,10 +173,10 @@ impl MigrationRequest<'_> {
         if self.is_read() {
             return Ok(true);
         }
-        let origin = (self.client, self.forwarded_by.is_some());
+
         let caller = self
             .api
-            .resolve_caller(self.route, self.query, &self.head.headers, origin)
+            .resolve_caller(self.route, self.query, &self.head.headers, self.origin())
             .await?;
         if caller
             .authorizer
@@ -237,12 +238,17 @@ impl MigrationRequest<'_> {
         }
     }
 
+    pub(crate) fn origin(&self) -> RequestOrigin<'_> {
+        RequestOrigin {
+            client: self.client,
+            forwarded_by: self.forwarded_by,
+        }
+    }
+
     fn for_consul(&self, data: ConsulData, body: &Bytes) -> Result<Request<Bytes>, ApiError> {
-        let mut head = self.api.forwarded_head(
-            self.head.clone(),
-            self.query,
-            (self.client, self.forwarded_by),
-        );
+        let mut head = self
+            .api
+            .forwarded_head(self.head.clone(), self.query, self.origin());
         head.version = http::Version::HTTP_11;
         head.uri = head
             .uri

@@ -65,7 +65,8 @@ impl<'a> RequestQueue<'a> {
 pub(crate) async fn admit(
     stream: TcpStream,
     disconnects: &DisconnectWatch,
-    (writes, reads): (&WriteQueues, &ReadBacklogs),
+    writes: &WriteQueues,
+    reads: &ReadBacklogs,
     must_wait: impl FnOnce(RequestQueue<'_>) -> bool,
 ) -> Option<TcpStream> {
     let queue = RequestQueue::of(&first_bytes(&stream).await, writes, reads);
@@ -121,13 +122,14 @@ mod tests {
     /// Calls [`super::admit`] with a dedicated `DisconnectWatch`.
     async fn admit(
         stream: TcpStream,
-        queues: (&WriteQueues, &ReadBacklogs),
+        writes: &WriteQueues,
+        reads: &ReadBacklogs,
         must_wait: impl FnOnce(RequestQueue<'_>) -> bool,
     ) -> Option<TcpStream> {
         let stream = stream.into_std().unwrap();
         let watch = DisconnectWatch::new().unwrap();
         tokio::select! {
-            stream = super::admit(stream, &watch, queues, must_wait) => Some(TcpStream::from_std(stream?).unwrap()),
+            stream = super::admit(stream, &watch, writes, reads, must_wait) => Some(TcpStream::from_std(stream?).unwrap()),
             ended = watch.run() => panic!("{ended:?}"),
         }
     }
@@ -160,7 +162,8 @@ mod tests {
             let (client, server) = connection(text).await;
             let admitting = admit(
                 server,
-                (&queues, &reads),
+                &queues,
+                &reads,
                 |queue| matches!(queue, RequestQueue::Writes(queue) if std::ptr::eq(queue, flooded)),
             );
             let counting = async { metrics.deferred.get() };
@@ -194,7 +197,7 @@ mod tests {
             };
             // No write completes here, so only the disconnect can make `admit` return `None`. On timeout it would
             // return the connection.
-            let admitting = admit(server, (&queues, &reads), |_| true);
+            let admitting = admit(server, &queues, &reads, |_| true);
             assert!(tokio::join!(biased; admitting, leaving).0.is_none());
         }
         assert_eq!((metrics.abandoned.get(), metrics.deferred.get()), (2, 0));
@@ -230,7 +233,7 @@ mod tests {
         ] {
             let (_client, server) = connection(text).await;
             let flood = reads.of(flooded).unwrap().flood().await;
-            let admitting = admit(server, (&queues, &reads), |queue| queue.is_flooded());
+            let admitting = admit(server, &queues, &reads, |queue| queue.is_flooded());
             let ending = async {
                 assert_eq!(metrics.deferred.get(), i64::from(waits), "{text:?}");
                 drop(flood);

@@ -157,7 +157,8 @@ impl RateLimiter {
     pub(crate) fn count_from_client(
         &self,
         client: Option<IpAddr>,
-        (method, path): (&Method, &str),
+        method: &Method,
+        path: &str,
         now: Duration,
     ) -> Option<ExceededLimit> {
         // Unix socket clients are not rate limited, because the socket's file mode controls access.
@@ -184,7 +185,8 @@ impl RateLimiter {
     /// Counts a request to this server, from a client or through an agent. Returns the limit if it is exceeded.
     pub(crate) fn count_at_server(
         &self,
-        (method, path): (&Method, &str),
+        method: &Method,
+        path: &str,
         now: Duration,
     ) -> Option<ExceededLimit> {
         if !self.is_on() || is_exempt(path) {
@@ -303,8 +305,7 @@ fn network(client: IpAddr) -> IpAddr {
 mod tests {
     use super::*;
 
-    const GET: (&Method, &str) = (&Method::GET, "/v1/kv/a");
-    const PUT: (&Method, &str) = (&Method::PUT, "/v1/kv/a");
+    const KV_PATH: &str = "/v1/kv/a";
 
     fn enforcing(read: f64, write: f64) -> RateLimit {
         RateLimit {
@@ -336,28 +337,52 @@ mod tests {
         });
         let at = Duration::from_secs;
         assert_eq!(
-            count_admitted(200, || rates.count_at_server(GET, at(100))),
+            count_admitted(200, || rates.count_at_server(
+                &Method::GET,
+                KV_PATH,
+                at(100)
+            )),
             50
         );
         assert_eq!(
-            count_admitted(200, || rates.count_at_server(PUT, at(100))),
+            count_admitted(200, || rates.count_at_server(
+                &Method::PUT,
+                KV_PATH,
+                at(100)
+            )),
             10
         );
         assert_eq!(
-            count_admitted(200, || rates.count_at_server(GET, at(103))),
+            count_admitted(200, || rates.count_at_server(
+                &Method::GET,
+                KV_PATH,
+                at(103)
+            )),
             15
         );
         assert_eq!(
-            count_admitted(200, || rates.count_at_server(PUT, at(103))),
+            count_admitted(200, || rates.count_at_server(
+                &Method::PUT,
+                KV_PATH,
+                at(103)
+            )),
             3
         );
         assert_eq!(
-            count_admitted(200, || rates.count_at_server(GET, at(1_000))),
+            count_admitted(200, || rates.count_at_server(
+                &Method::GET,
+                KV_PATH,
+                at(1_000)
+            )),
             50
         );
-        let operator = (&Method::PUT, "/v1/operator/raft/transfer-leader");
+        let operator = "/v1/operator/raft/transfer-leader";
         assert_eq!(
-            count_admitted(200, || rates.count_at_server(operator, at(1_000))),
+            count_admitted(200, || rates.count_at_server(
+                &Method::PUT,
+                operator,
+                at(1_000)
+            )),
             200
         );
     }
@@ -369,12 +394,20 @@ mod tests {
             ..HttpRateLimits::default()
         });
         assert_eq!(
-            count_admitted(9, || closed.count_at_server(GET, Duration::ZERO)),
+            count_admitted(9, || closed.count_at_server(
+                &Method::GET,
+                KV_PATH,
+                Duration::ZERO
+            )),
             0
         );
         let open = rates(HttpRateLimits::default());
         assert_eq!(
-            count_admitted(9, || open.count_at_server(GET, Duration::ZERO)),
+            count_admitted(9, || open.count_at_server(
+                &Method::GET,
+                KV_PATH,
+                Duration::ZERO
+            )),
             9
         );
         assert_eq!(
@@ -398,11 +431,16 @@ mod tests {
             ("2001:db8::2", 0),
             ("2001:db8:0:1::1", 20),
         ] {
-            let admit = || rates.count_from_client(address(client), GET, now);
+            let admit = || rates.count_from_client(address(client), &Method::GET, KV_PATH, now);
             assert_eq!(count_admitted(99, admit), expected, "{client}");
         }
         assert_eq!(
-            count_admitted(99, || rates.count_from_client(None, GET, now)),
+            count_admitted(99, || rates.count_from_client(
+                None,
+                &Method::GET,
+                KV_PATH,
+                now
+            )),
             99
         );
     }
@@ -416,16 +454,25 @@ mod tests {
         let client = |n: usize| Some(IpAddr::from(u32::try_from(n).unwrap().to_be_bytes()));
         let now = Duration::from_secs(1);
         for n in 0..SOURCES_MAX {
-            assert_eq!(rates.count_from_client(client(n), GET, now), None);
+            assert_eq!(
+                rates.count_from_client(client(n), &Method::GET, KV_PATH, now),
+                None
+            );
         }
         let newcomers: u32 = (SOURCES_MAX..SOURCES_MAX + 9)
-            .map(|n| u32::from(rates.count_from_client(client(n), GET, now).is_none()))
+            .map(|n| {
+                u32::from(
+                    rates
+                        .count_from_client(client(n), &Method::GET, KV_PATH, now)
+                        .is_none(),
+                )
+            })
             .sum();
         assert_eq!(newcomers, 1);
         assert_eq!(rates.state.lock().sources.len(), SOURCES_MAX);
         let later = Duration::from_secs(60);
         assert_eq!(
-            rates.count_from_client(client(SOURCES_MAX), GET, later),
+            rates.count_from_client(client(SOURCES_MAX), &Method::GET, KV_PATH, later),
             None
         );
         assert_eq!(rates.state.lock().sources.len(), 1);
@@ -440,12 +487,15 @@ mod tests {
         let client = |n: usize| Some(IpAddr::from(u32::try_from(n).unwrap().to_be_bytes()));
         let at = |millis| Duration::from_millis(millis);
         for n in 0..=SOURCES_MAX {
-            assert_eq!(rates.count_from_client(client(n), GET, at(1_000)), None);
+            assert_eq!(
+                rates.count_from_client(client(n), &Method::GET, KV_PATH, at(1_000)),
+                None
+            );
         }
         // All sources are idle again, but the last sweep was less than a second ago.
-        rates.count_from_client(client(SOURCES_MAX + 1), GET, at(1_500));
+        rates.count_from_client(client(SOURCES_MAX + 1), &Method::GET, KV_PATH, at(1_500));
         assert_eq!(rates.state.lock().sources.len(), SOURCES_MAX);
-        rates.count_from_client(client(SOURCES_MAX + 1), GET, at(2_000));
+        rates.count_from_client(client(SOURCES_MAX + 1), &Method::GET, KV_PATH, at(2_000));
         assert_eq!(rates.state.lock().sources.len(), 1);
     }
 

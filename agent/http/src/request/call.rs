@@ -56,17 +56,32 @@ pub(crate) struct ApiCall {
     body: Option<RelayBody>,
 }
 
+/// The request data from which an [`ApiCall`] is created.
+pub(crate) struct ReceivedRequest {
+    pub(crate) head: Parts,
+    pub(crate) body: RelayBody,
+    pub(crate) query: QueryString,
+    /// Client address, or `None` for Unix sockets and in-process connections.
+    pub(crate) client: Option<IpAddr>,
+    /// Node name of the agent that forwarded the request, if any.
+    pub(crate) forwarded_by: Option<String>,
+}
+
 impl ApiCall {
-    /// Creates a call. `client` is the client's address, and `node` is the node name of the agent that forwarded the
-    /// request.
     pub(crate) fn new(
         api: Arc<HttpApi>,
         route: &'static ApiRoute,
-        request: (Parts, RelayBody),
-        query: QueryString,
-        (client, node): (Option<IpAddr>, Option<String>),
-        (caller, trail): (RequestCaller, Option<Arc<AuditTrail>>),
+        request: ReceivedRequest,
+        caller: RequestCaller,
+        trail: Option<Arc<AuditTrail>>,
     ) -> Self {
+        let ReceivedRequest {
+            head,
+            body,
+            query,
+            client,
+            forwarded_by,
+        } = request;
         let enforcement = api
             .deps
             .access
@@ -76,19 +91,19 @@ impl ApiCall {
         Self {
             api,
             route,
-            head: request.0,
+            head,
             query,
             requested_namespace: RequestedNamespace::default(),
             guard,
             view: None,
             body_warnings: (route.method != Method::GET).then(Arc::default),
             client,
-            node,
+            node: forwarded_by,
             default_token: caller.default_token,
             trail,
             written: AtomicU64::new(0),
             acl_index: caller.acl_index.map(AtomicU64::new),
-            body: Some(request.1),
+            body: Some(body),
         }
     }
 

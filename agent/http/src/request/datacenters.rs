@@ -4,7 +4,6 @@
 //!
 //! See the Consul HTTP API, parameter `dc`, and the Consul docs, "WAN federation".
 
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use http::request::Parts;
@@ -16,6 +15,7 @@ use weft_proto::json::JsonObject;
 
 use super::call::ApiCall;
 use super::error::ApiError;
+use super::origin::RequestOrigin;
 use super::query::QueryString;
 use super::reply::ApiReply;
 use crate::api::HttpApi;
@@ -44,17 +44,22 @@ impl HttpApi {
     pub(crate) async fn forward_to_datacenter(
         self: &Arc<Self>,
         datacenter: &str,
-        mut request: (Parts, RelayBody),
+        mut head: Parts,
+        body: RelayBody,
         query: &QueryString,
-        origin: (Option<IpAddr>, Option<&str>),
+        origin: RequestOrigin<'_>,
     ) -> Result<ApiReply, ApiError> {
         if let Some(relay) = self.deps.relay.as_deref() {
-            return self.forward_to_server(relay, request, query, origin).await;
+            return self
+                .forward_to_server(relay, head, body, query, origin)
+                .await;
         }
         let relay = self.datacenter_relay(datacenter)?;
-        self.remove_local_token(&mut request.0, query, origin.1.is_some())
+        self.remove_local_token(&mut head, query, origin.is_forwarded())
             .await;
-        let answer = self.forward_to_server(&relay, request, query, origin).await;
+        let answer = self
+            .forward_to_server(&relay, head, body, query, origin)
+            .await;
         self.count_remote_call(datacenter, answer)
     }
 
@@ -144,7 +149,10 @@ impl ApiCall {
         body: &Value,
     ) -> Result<ApiReply, ApiError> {
         let relay = self.api.datacenter_relay(datacenter)?;
-        let origin = (self.client_address(), self.forwarding_node());
+        let origin = RequestOrigin {
+            client: self.client_address(),
+            forwarded_by: self.forwarding_node(),
+        };
         let mut head = self
             .api
             .forwarded_head(self.head.clone(), &self.query, origin);

@@ -14,6 +14,7 @@ mod json_body;
 pub(crate) mod namespace;
 pub(crate) mod narrowing_fields;
 pub(crate) mod options;
+pub(crate) mod origin;
 pub(crate) mod parameters;
 pub(crate) mod primary_datacenter;
 pub(crate) mod primary_revocation;

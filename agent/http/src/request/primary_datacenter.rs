@@ -4,8 +4,6 @@
 //!
 //! See the Consul docs, `primary_datacenter`, and the Consul HTTP API, "ACLs" and "Config".
 
-use std::net::IpAddr;
-
 use bytes::{Bytes, BytesMut};
 use http::header::HeaderValue;
 use http::request::Parts;
@@ -20,6 +18,7 @@ use weft_proto::json::{JsonObject, decode};
 
 use super::call::ApiCall;
 use super::error::ApiError;
+use super::origin::RequestOrigin;
 use super::primary_revocation::ORIGIN_DATACENTER;
 use super::query::{QueryString, percent_decode};
 use super::relay::{add_default_token, forwarded_head};
@@ -86,7 +85,7 @@ impl HttpApi {
         head: &Parts,
         body: RelayBody,
         query: &QueryString,
-        (client, is_forwarded): (Option<IpAddr>, bool),
+        origin: RequestOrigin<'_>,
     ) -> Result<ForwardOutcome, ApiError> {
         let is_partly_shared = PARTLY_SHARED.contains(&route.path);
         if !is_partly_shared && !SHARED.contains(&route.path) {
@@ -117,13 +116,13 @@ impl HttpApi {
             Some(wait) => RelayTimeout::Blocking(wait),
             None => RelayTimeout::Ordinary,
         };
-        let mut head = forwarded_head(head.clone(), client, &info.node_name);
+        let mut head = forwarded_head(head.clone(), origin.client, &info.node_name);
         head.uri = without_datacenter(&head.uri);
         if let Ok(datacenter) = HeaderValue::from_str(&info.datacenter) {
             head.headers.insert(ORIGIN_DATACENTER, datacenter);
         }
         // If the request was forwarded, the forwarding agent has already added its own default token.
-        let has_token = is_forwarded || !sent_token(query, &head.headers).is_empty();
+        let has_token = origin.is_forwarded() || !sent_token(query, &head.headers).is_empty();
         if let Some(token) = self.default_token().filter(|_| !has_token) {
             add_default_token(&mut head.headers, &token);
         }

@@ -24,6 +24,7 @@ use weft_cluster::{
 use super::call::content_length;
 use super::error::ApiError;
 use super::options::ReadOptions;
+use super::origin::RequestOrigin;
 use super::query::QueryString;
 use super::reply::{ApiReply, ReplyContent};
 use crate::api::HttpApi;
@@ -54,16 +55,16 @@ const HOP_BY_HOP: [HeaderName; 11] = [
 ];
 
 impl HttpApi {
-    /// Forwards the request to a server. `client` is the client's address. `node` is the node name of the agent that
-    /// already forwarded the request, if any.
+    /// Forwards the request to a server.
     pub(crate) async fn forward_to_server(
         self: &Arc<Self>,
         relay: &dyn RequestRelay,
-        (head, body): (Parts, RelayBody),
+        head: Parts,
+        body: RelayBody,
         query: &QueryString,
-        (client, node): (Option<IpAddr>, Option<&str>),
+        origin: RequestOrigin<'_>,
     ) -> Result<ApiReply, ApiError> {
-        self.may_relay(client)?;
+        self.may_relay(origin.client)?;
         // Ignore parse errors here, because the server rejects invalid parameters.
         let options = ReadOptions::parse(query, &head.headers).ok();
         let waits = options.filter(|options| options.index > 0);
@@ -89,7 +90,7 @@ impl HttpApi {
                 Box::pin(self.buffer_small_body(&head.headers, body)).await?
             }
         };
-        let head = self.forwarded_head(head, query, (client, node));
+        let head = self.forwarded_head(head, query, origin);
         let answering = relay.relay(RelayCall { head, body, limit });
         let answer = match waits {
             None => answering.await?,
@@ -117,10 +118,11 @@ impl HttpApi {
         &self,
         head: Parts,
         query: &QueryString,
-        (client, node): (Option<IpAddr>, Option<&str>),
+        origin: RequestOrigin<'_>,
     ) -> Parts {
         let has_token = !sent_token(query, &head.headers).is_empty();
-        let Some(node) = node else {
+        let client = origin.client;
+        let Some(node) = origin.forwarded_by else {
             let of_machine = || self.machine_token(head.uri.path(), &head.headers, client);
             let token = (!has_token).then(|| self.default_token().or_else(of_machine));
             let mut head = forwarded_head(head, client, &self.deps.info.node_name);

@@ -163,14 +163,15 @@ impl HttpApi {
         if !self.rates.is_on() {
             return Ok(());
         }
-        let request = (&head.method, head.uri.path());
+        let method = &head.method;
+        let path = head.uri.path();
         let now = self.deps.clock.monotonic();
         if !is_forwarded {
-            let exceeded = self.rates.count_from_client(client, request, now);
+            let exceeded = self.rates.count_from_client(client, method, path, now);
             self.enforce_rate_limit(exceeded, client)?;
         }
-        if self.deps.info.server && !is_local(request.1) {
-            self.enforce_rate_limit(self.rates.count_at_server(request, now), client)?;
+        if self.deps.info.server && !is_local(path) {
+            self.enforce_rate_limit(self.rates.count_at_server(method, path, now), client)?;
         }
         Ok(())
     }

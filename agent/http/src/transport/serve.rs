@@ -418,7 +418,8 @@ impl ConnectionAcceptor {
             let admitted = deferred_connection::admit(
                 stream,
                 &disconnects,
-                (&api.writes, &api.reads),
+                &api.writes,
+                &api.reads,
                 must_wait,
             )
             .await;

@@ -224,7 +224,8 @@ const COMPARED: &[(&str, [&str; 2], &[Step], Probe)] = &[
 
 /// Sends a step with the management token. `members` contains the JSON fields to insert at `@`, each followed by a
 /// comma.
-async fn send(world: &AclWorld, (request, body): Step, members: &str) -> Answer {
+async fn send(world: &AclWorld, step: Step, members: &str) -> Answer {
+    let (request, body) = step;
     let fill = |text: &str| {
         text.replace("$ID", ID)
             .replace("$KEY", PUBLIC_KEY)

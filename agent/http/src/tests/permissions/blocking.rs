@@ -10,7 +10,8 @@ async fn woken_after(
     world: &World,
     path: &str,
     change: impl FnOnce(),
-    (request, body): (&str, &str),
+    request: &str,
+    body: &str,
 ) -> Answer {
     let before = world.ask_as("t", &format!("GET {path}"), "").await;
     let waiting = format!("GET {path}?index={}&wait=60s", before.index());
@@ -27,16 +28,28 @@ async fn woken_after(
 async fn blocking_query_fails_when_permission_is_revoked() {
     let world = World::with_acls(DENY).await;
     world.tokens.grant("root", ROOT);
-    let write = ("PUT /v1/kv/a", "secret");
+    let write = "PUT /v1/kv/a";
     world.tokens.grant("t", r#"key "a" { policy = "read" }"#);
-    let lost = woken_after(&world, "/v1/kv/a", || world.tokens.grant("t", ""), write);
+    let lost = woken_after(
+        &world,
+        "/v1/kv/a",
+        || world.tokens.grant("t", ""),
+        write,
+        "secret",
+    );
     let lost = lost.await;
     assert_eq!(lost.status, 403);
     assert!(lost.text().contains("'key:read'"), "{}", lost.text());
 
     world.tokens.grant("t", r#"key "a" { policy = "read" }"#);
-    let write = ("PUT /v1/kv/a", "secret too");
-    let gone = woken_after(&world, "/v1/kv/a", || world.tokens.delete("t"), write);
+
+    let gone = woken_after(
+        &world,
+        "/v1/kv/a",
+        || world.tokens.delete("t"),
+        write,
+        "secret too",
+    );
     let gone = gone.await;
     assert_eq!(gone.status, 403);
     assert!(gone.text().ends_with("ACL not found"), "{}", gone.text());
@@ -58,7 +71,7 @@ async fn blocking_query_filters_rows_by_reduced_permissions() {
     world.tokens.grant("t", &all);
     let narrow = || world.tokens.grant("t", &one);
     let path = "/v1/health/service/web";
-    let answer = woken_after(&world, path, narrow, (request, &register("n3"))).await;
+    let answer = woken_after(&world, path, narrow, request, &register("n3")).await;
     let rows = answer.json();
     assert_eq!(rows.as_array().unwrap().len(), 1, "{rows}");
     assert_eq!(rows[0]["Node"]["Node"], "n2");
