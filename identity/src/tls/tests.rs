@@ -306,7 +306,7 @@ async fn non_tls_peer_and_silent_peer_produce_distinct_errors() {
 }
 
 #[test]
-fn load_errors_include_setting_path_and_suggested_fix() {
+fn load_error_for_unusable_file_includes_setting_and_suggested_fix() {
     let fixture = TestCertificates::new();
     let good = fixture.cert(CertKind::Server, "dc1");
     let file = |name: &str, bytes: &[u8]| {
@@ -316,50 +316,49 @@ fn load_errors_include_setting_path_and_suggested_fix() {
     };
     let cert = good.cert_file.clone();
     let key = good.key_file.clone();
-    let check_at = |at: UnixMillis, material: TlsSettings, words: &[&str]| {
-        let error = TlsContext::load(material, at).unwrap_err().to_string();
-        for word in words {
-            assert!(error.contains(word), "{word:?} is not in {error:?}");
-        }
-    };
-    let check = |material: TlsSettings, words: &[&str]| check_at(now(), material, words);
     let base = || good.clone();
-    check(
+    assert_load_error(
+        now(),
         TlsSettings {
             ca_file: Some("/no/ca.pem".into()),
             ..base()
         },
         &["tls.ca_file", "/no/ca.pem", "no such file"],
     );
-    check(
+    assert_load_error(
+        now(),
         TlsSettings {
             ca_path: Some("/no".into()),
             ..base()
         },
         &["tls.ca_path", "/no"],
     );
-    check(
+    assert_load_error(
+        now(),
         TlsSettings {
             cert_file: file("junk.pem", b"junk"),
             ..base()
         },
         &["cert_file", "junk.pem", "BEGIN CERTIFICATE"],
     );
-    check(
+    assert_load_error(
+        now(),
         TlsSettings {
             cert_file: file("der.pem", &[0x30, 0x82, 1]),
             ..base()
         },
         &["is DER", "openssl x509"],
     );
-    check(
+    assert_load_error(
+        now(),
         TlsSettings {
             cert_file: key.clone(),
             ..base()
         },
         &["holds a key, not a certificate"],
     );
-    check(
+    assert_load_error(
+        now(),
         TlsSettings {
             key_file: cert,
             ..base()
@@ -368,35 +367,47 @@ fn load_errors_include_setting_path_and_suggested_fix() {
     );
     let locked =
         b"-----BEGIN ENCRYPTED PRIVATE KEY-----\nAAAA\n-----END ENCRYPTED PRIVATE KEY-----\n";
-    check(
+    assert_load_error(
+        now(),
         TlsSettings {
             key_file: file("locked.pem", locked),
             ..base()
         },
         &["passphrase", "openssl pkey"],
     );
-    check(
+}
+
+#[test]
+fn load_error_for_inconsistent_settings_or_time_includes_suggested_fix() {
+    let fixture = TestCertificates::new();
+    let good = fixture.cert(CertKind::Server, "dc1");
+    let base = || good.clone();
+    assert_load_error(
+        now(),
         TlsSettings {
             key_file: None,
             ..base()
         },
         &["tls.cert_file needs key_file"],
     );
-    check(
+    assert_load_error(
+        now(),
         TlsSettings {
             cert_file: None,
             ..base()
         },
         &["tls.key_file needs cert_file"],
     );
-    check(
+    assert_load_error(
+        now(),
         TlsSettings {
             ca_file: None,
             ..base()
         },
         &["verify_incoming needs ca_file"],
     );
-    check(
+    assert_load_error(
+        now(),
         TlsSettings {
             verify_outgoing: false,
             ..base()
@@ -404,13 +415,13 @@ fn load_errors_include_setting_path_and_suggested_fix() {
         &["verify_server_hostname needs verify_outgoing"],
     );
     let later = UnixMillis(now().get() + 400 * 86_400_000);
-    check_at(
+    assert_load_error(
         later,
         base(),
         &["cert_file", "expired 35 days ago", "weft tls cert create"],
     );
     let earlier = UnixMillis(now().get() - 86_400_000);
-    check_at(
+    assert_load_error(
         earlier,
         TlsSettings {
             ca_file: None,
@@ -426,4 +437,12 @@ fn load_errors_include_setting_path_and_suggested_fix() {
             .to_string()
             .contains("TLSv1_2")
     );
+}
+
+/// Asserts that loading `settings` at time `at` fails with a message that contains all of `words`.
+fn assert_load_error(at: UnixMillis, settings: TlsSettings, words: &[&str]) {
+    let error = TlsContext::load(settings, at).unwrap_err().to_string();
+    for word in words {
+        assert!(error.contains(word), "{word:?} is not in {error:?}");
+    }
 }
