@@ -123,7 +123,11 @@ fn helper_starter(socket: PathBuf, clock: Arc<dyn Clock>) -> impl FnMut() {
             return;
         }
         not_before = clock.monotonic() + HELPER_PAUSE;
-        child = start_helper(&socket).inspect_err(|error| tracing::error!(reason = "container.helper", %error, "cannot start weft capture")).ok();
+        let started = start_helper(&socket);
+        if let Err(error) = &started {
+            tracing::error!(reason = "container.helper", %error, "cannot start weft capture");
+        }
+        child = started.ok();
     }
 }
 

@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -65,16 +65,7 @@ impl DeclarationWriter {
         mirrors_projects: bool,
         file: Option<PathBuf>,
     ) -> (Self, watch::Receiver<DeclarationResults>) {
-        let read = file.as_ref().map(|file| -> std::io::Result<Placements> {
-            Ok(serde_json::from_slice(&std::fs::read(file)?)?)
-        });
-        let placements = read.transpose().unwrap_or_else(|error| {
-            if error.kind() != ErrorKind::NotFound {
-                tracing::warn!(reason = "container.placement", %error, "cannot read which project each name belongs to; registered services keep their names");
-            }
-            None
-        });
-        let placements = placements.unwrap_or_default();
+        let placements = file.as_deref().map(read_placements).unwrap_or_default();
         let (results, receiver) = watch::channel(DeclarationResults {
             placements: placements.clone(),
             problems: BTreeMap::new(),
@@ -348,6 +339,20 @@ async fn wanted_entries(
         project: project_of(newest),
         is_shared: !newest.is_claimed,
     })
+}
+
+/// Reads the saved placements. Returns no placements if the file is missing or unreadable.
+fn read_placements(file: &Path) -> Placements {
+    let read = std::fs::read(file).and_then(|json| Ok(serde_json::from_slice(&json)?));
+    match read {
+        Ok(placements) => placements,
+        Err(error) => {
+            if error.kind() != ErrorKind::NotFound {
+                tracing::warn!(reason = "container.placement", %error, "cannot read which project each name belongs to; registered services keep their names");
+            }
+            Placements::default()
+        }
+    }
 }
 
 #[cfg(test)]

@@ -145,8 +145,13 @@ pub(crate) async fn write(
         };
         match written {
             Ok(()) if has_listener => {}
-            Ok(()) => listeners.push(json!({"Name": name, "Hostname": host.to_ascii_lowercase(), "Port": 443, "Protocol": "http",
-                "TLS": {"Certificates": [{"Kind": CERTIFICATE, "Name": name}]}})),
+            Ok(()) => listeners.push(json!({
+                "Name": name,
+                "Hostname": host.to_ascii_lowercase(),
+                "Port": 443,
+                "Protocol": "http",
+                "TLS": {"Certificates": [{"Kind": CERTIFICATE, "Name": name}]}
+            })),
             Err(why) => _ = problems.insert(host.clone(), why),
         }
     }

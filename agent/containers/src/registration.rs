@@ -100,7 +100,11 @@ pub(crate) fn registration(
         let ports: BTreeSet<_> = exposed.keys().chain([&own]).collect();
         if ports.len() > 1 {
             body["Port"] = 0.into();
-            body["Ports"] = ports.into_iter().map(|port| json!({"Name": format!("port-{port}"), "Port": port, "Default": *port == own})).collect();
+            let named_ports = ports.into_iter().map(|port| {
+                let name = format!("port-{port}");
+                json!({"Name": name, "Port": port, "Default": *port == own})
+            });
+            body["Ports"] = named_ports.collect();
         }
     }
     body

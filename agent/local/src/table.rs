@@ -87,7 +87,10 @@ impl CheckEntry {
         });
         let restored = saved.is_some();
         // A status imported from Consul must be saved again, together with its definition's fingerprint.
-        let is_inherited = saved.as_ref().is_some_and(|saved| matches!(&saved.validity, SavedCheckValidity::SameDefinition(kind) if kind == INHERITED_STATUS));
+        let is_inherited = saved.as_ref().is_some_and(|saved| {
+            let validity = &saved.validity;
+            matches!(validity, SavedCheckValidity::SameDefinition(kind) if kind == INHERITED_STATUS)
+        });
         let streak = if restored {
             ResultStreak::default()
         } else {

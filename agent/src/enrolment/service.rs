@@ -288,11 +288,15 @@ impl EnrolmentService {
         if matches!(barrier, Ok(Ok(_)))
             && self.server.state().cluster_version() >= MACHINES_MIN_VERSION
             && let Err(refused) = self.renew_grant(request, certificate).await
-            // Reject the renewal because the failed write may still be committed. The servers would then rely on a
-            // grant that is missing from the certificate.
-            && self.server.state().machine_grant(&request.node, key_hash).is_none()
+            && self
+                .server
+                .state()
+                .machine_grant(&request.node, key_hash)
+                .is_none()
             && request.uses_grants
         {
+            // Reject the renewal because the failed write may still be committed. The servers would then rely on a
+            // grant that is missing from the certificate.
             return Err(refused);
         }
         let state = self.server.state();
@@ -558,6 +562,23 @@ impl EnrolmentService {
         })
     }
 
+    /// Handles one enrolment connection, subject to the limits on concurrency and duration.
+    async fn serve_connection(self, stream: Box<dyn RaftStream>, from: SocketAddr) {
+        let Ok(_permit) = self.permits.clone().try_acquire_owned() else {
+            self.count("join.busy");
+            tracing::warn!(peer.addr = %from, limit = REQUESTS_MAX, reason = "join.busy", "too many agents request certificates at once");
+            return;
+        };
+        let ended = tokio::time::timeout(self.limit * 2, self.handle_request(stream, from)).await;
+        let cause = match ended {
+            Ok(Ok(())) => return,
+            Ok(Err(cause)) => cause.to_string(),
+            Err(_) => "it took too long (limits.rpc_handshake_timeout)".to_owned(),
+        };
+        self.count("join.broken_off");
+        tracing::warn!(peer.addr = %from, error = %cause, reason = "join.broken_off", "a request for a certificate failed");
+    }
+
     fn count(&self, result: &str) {
         let label = AnswerLabel {
             result: result.to_owned(),
@@ -617,21 +638,6 @@ pub(super) async fn write(server: &Server, command: Command) -> Result<(), Enrol
 
 impl EnrolmentHandler for EnrolmentService {
     fn serve(&self, stream: Box<dyn RaftStream>, from: SocketAddr) -> BoxFuture<'static, ()> {
-        let enrolment = self.clone();
-        async move {
-            let Ok(_permit) = enrolment.permits.clone().try_acquire_owned() else {
-                enrolment.count("join.busy");
-                return tracing::warn!(peer.addr = %from, limit = REQUESTS_MAX, reason = "join.busy", "too many agents request certificates at once");
-            };
-            let ended = tokio::time::timeout(enrolment.limit * 2, enrolment.handle_request(stream, from)).await;
-            let cause = match ended {
-                Ok(Ok(())) => return,
-                Ok(Err(cause)) => cause.to_string(),
-                Err(_) => "it took too long (limits.rpc_handshake_timeout)".to_owned(),
-            };
-            enrolment.count("join.broken_off");
-            tracing::warn!(peer.addr = %from, error = %cause, reason = "join.broken_off", "a request for a certificate failed");
-        }
-        .boxed()
+        self.clone().serve_connection(stream, from).boxed()
     }
 }

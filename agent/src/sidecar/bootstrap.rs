@@ -67,9 +67,8 @@ impl SidecarBootstrap {
             (None, None) => bail!("it has no address of an agent in dynamic_resources.ads_config"),
         };
         let tls = &agent["transport_socket"];
-        let roots = tls["typed_config"]["common_tls_context"]["validation_context"]["trusted_ca"]
-            ["inline_string"]
-            .as_str();
+        let validation = &tls["typed_config"]["common_tls_context"]["validation_context"];
+        let roots = validation["trusted_ca"]["inline_string"].as_str();
         if roots.is_none() && !tls.is_null() {
             bail!("it asks for TLS to the agent, but has no CA in trusted_ca.inline_string");
         }

@@ -74,9 +74,11 @@ mod tests {
 
     #[test]
     fn service_namespace_applies_to_checks_and_sidecar() {
-        let web = parse(&json!({"name": "web", "id": "web-1", "namespace": "Shop", "port": 80, "check": {"ttl": "5s"},
-            "connect": {"sidecar_service": {"port": 21000}}}))
-        .unwrap();
+        let definition = json!({
+            "name": "web", "id": "web-1", "namespace": "Shop", "port": 80, "check": {"ttl": "5s"},
+            "connect": {"sidecar_service": {"port": 21000}}
+        });
+        let web = parse(&definition).unwrap();
         let sidecar = web.sidecar.as_deref().unwrap();
         assert_eq!(
             (&*web.service.id, &*web.service.name),

@@ -365,13 +365,13 @@ fn proxy_and_connect_are_converted_to_canonical_json() {
 
 #[test]
 fn definitions_round_trip_through_json() {
-    let parsed = service(json!({
+    let definition = json!({
         "ID": "a", "Name": "b", "Tags": ["x"], "Address": "h", "Meta": {"k": "v"}, "EnableTagOverride": true,
         "Ports": [{"Name": "http", "Port": 1, "Default": true}], "SocketPath": "/s",
         "TaggedAddresses": {"wan": {"Address": "1.2.3.4", "Port": 9}}, "Weights": {"Passing": 0, "Warning": 7},
         "Locality": {"Region": "eu", "Zone": "a"}, "Connect": {"Native": true}
-    }))
-    .unwrap();
+    });
+    let parsed = service(definition).unwrap();
     let again = service(service_parse::to_value(&parsed.service, &parsed.token)).unwrap();
     assert_eq!(again, parsed);
 

@@ -113,13 +113,17 @@ impl HttpApi {
         if let Some(all) = &self.deps.datacenters {
             all.count_call(answer.is_ok());
         }
-        answer.map_err(|error| match &*error.reason {
-            "rpc.no_servers" | "rpc.unreachable" | "rpc.unanswered" => {
-                tracing::warn!(reason = "dc.unreachable", http.dc = datacenter, error = %error.text, "no server of another datacenter accepts a request");
-                no_path("dc.unreachable")
-            }
-            _ => error,
-        })
+        let Err(error) = &answer else {
+            return answer;
+        };
+        if !matches!(
+            &*error.reason,
+            "rpc.no_servers" | "rpc.unreachable" | "rpc.unanswered"
+        ) {
+            return answer;
+        }
+        tracing::warn!(reason = "dc.unreachable", http.dc = datacenter, error = %error.text, "no server of another datacenter accepts a request");
+        Err(no_path("dc.unreachable"))
     }
 }
 

@@ -151,15 +151,17 @@ impl NamespaceUse {
             | "/v1/exported-services"
             | "/v1/health/node/"
             | "/v1/health/state/"
-            | "/v1/imported-services"
+            | "/v1/imported-services" => Self::List,
             // Prepared query names are global, and each query specifies the namespace of its service.
-            | "/v1/query"
-            | "/v1/query/" => Self::List,
+            "/v1/query" | "/v1/query/" => Self::List,
             path if path.starts_with("/v1/internal/ui/") => Self::List,
             // Only reads ignore the namespace on these routes. A write such as a snapshot restore would affect all
             // namespaces even though the request specifies only one.
             "/v1/snapshot" | "/v1/internal/migration" | "/v1/operator/machine-services/"
-                if route.method == Method::GET => Self::Ignored,
+                if route.method == Method::GET =>
+            {
+                Self::Ignored
+            }
             path if (CLUSTER_WIDE_PATHS.iter()).any(|start| path.starts_with(start)) => {
                 Self::Ignored
             }

@@ -218,18 +218,57 @@ async fn malformed_registrations_leave_catalog_unchanged() {
 #[tokio::test]
 async fn operator_endpoints_read_and_update_raft_and_autopilot() {
     let world = World::start().await;
+    let raft_configuration = r#"{"Servers":[{"ID":"r1","Node":"n1","Address":"127.0.0.1:8300","Leader":true,"ProtocolVersion":"3","LastIndex":9,"Voter":true}],"Index":1}"#;
+    let missing_peer =
+        "Must specify either ?id with the server's ID or ?address with IP:port of peer to remove";
+    let autopilot_configuration = r#"{"CleanupDeadServers":true,"LastContactThreshold":"1s","MaxTrailingLogs":500,"MinQuorum":0,"ServerStabilizationTime":"10s","RedundancyZoneTag":"","DisableUpgradeMigration":false,"UpgradeVersionTag":"","CreateIndex":1,"ModifyIndex":1}"#;
     world
         .check(&[
-            ("GET /v1/operator/raft/configuration", "", 200, r#"{"Servers":[{"ID":"r1","Node":"n1","Address":"127.0.0.1:8300","Leader":true,"ProtocolVersion":"3","LastIndex":9,"Voter":true}],"Index":1}"#),
-            ("DELETE /v1/operator/raft/peer", "", 400, "Must specify either ?id with the server's ID or ?address with IP:port of peer to remove"),
-            ("DELETE /v1/operator/raft/peer?id=a&address=b", "", 400, "Must specify only one of ?id or ?address"),
+            (
+                "GET /v1/operator/raft/configuration",
+                "",
+                200,
+                raft_configuration,
+            ),
+            ("DELETE /v1/operator/raft/peer", "", 400, missing_peer),
+            (
+                "DELETE /v1/operator/raft/peer?id=a&address=b",
+                "",
+                400,
+                "Must specify only one of ?id or ?address",
+            ),
             ("DELETE /v1/operator/raft/peer?id=r9", "", 200, ""),
-            ("POST /v1/operator/raft/transfer-leader?id=r2", "", 200, r#"{"Success":true}"#),
+            (
+                "POST /v1/operator/raft/transfer-leader?id=r2",
+                "",
+                200,
+                r#"{"Success":true}"#,
+            ),
             ("GET /v1/status/peers", "", 200, r#"["127.0.0.1:8300"]"#),
-            ("PUT /v1/operator/autopilot/configuration", r#"{"MaxTrailingLogs":500,"LastContactThreshold":"1s"}"#, 200, "true"),
-            ("PUT /v1/operator/autopilot/configuration?cas=99", "{}", 200, "false"),
-            ("PUT /v1/operator/autopilot/configuration?cas=x", "{}", 400, "Error parsing cas value: \"x\" is not an unsigned number"),
-            ("GET /v1/operator/autopilot/configuration", "", 200, r#"{"CleanupDeadServers":true,"LastContactThreshold":"1s","MaxTrailingLogs":500,"MinQuorum":0,"ServerStabilizationTime":"10s","RedundancyZoneTag":"","DisableUpgradeMigration":false,"UpgradeVersionTag":"","CreateIndex":1,"ModifyIndex":1}"#),
+            (
+                "PUT /v1/operator/autopilot/configuration",
+                r#"{"MaxTrailingLogs":500,"LastContactThreshold":"1s"}"#,
+                200,
+                "true",
+            ),
+            (
+                "PUT /v1/operator/autopilot/configuration?cas=99",
+                "{}",
+                200,
+                "false",
+            ),
+            (
+                "PUT /v1/operator/autopilot/configuration?cas=x",
+                "{}",
+                400,
+                "Error parsing cas value: \"x\" is not an unsigned number",
+            ),
+            (
+                "GET /v1/operator/autopilot/configuration",
+                "",
+                200,
+                autopilot_configuration,
+            ),
         ])
         .await;
     assert_eq!(
@@ -275,6 +314,8 @@ async fn ui_endpoints_return_catalog_summaries() {
     );
     let services = r#"[{"Name":"pg","Datacenter":"dc1","Tags":["v2"],"Nodes":["ext-1"],"ExternalSources":[],"InstanceCount":1,"ChecksPassing":0,"ChecksWarning":1,"ChecksCritical":0,"GatewayConfig":{},"TransparentProxy":false,"ConnectNative":false,"ConnectedWithProxy":true,"ConnectedWithGateway":false},{"Kind":"connect-proxy","Name":"pg-proxy","Datacenter":"dc1","Tags":[],"Nodes":["ext-2"],"ExternalSources":["nomad"],"InstanceCount":1,"ChecksPassing":0,"ChecksWarning":0,"ChecksCritical":0,"GatewayConfig":{},"TransparentProxy":false,"ConnectNative":false,"ConnectedWithProxy":false,"ConnectedWithGateway":false}]"#;
     let overview = r#"{"Nodes":[{"Total":2,"Passing":2,"Warning":0,"Critical":0}],"Services":[{"Name":"pg","Total":1,"Passing":0,"Warning":1,"Critical":0},{"Name":"pg-proxy","Total":1,"Passing":1,"Warning":0,"Critical":0}],"Checks":[{"Name":"alive","Total":1,"Passing":0,"Warning":1,"Critical":0}]}"#;
+    let usage = r#"{"Usage":{"dc1":{"Services":2,"ServiceInstances":2,"ConnectServiceInstances":{"connect-proxy":1,"connect-native":0,"mesh-gateway":0,"ingress-gateway":0,"terminating-gateway":0,"api-gateway":0},"BillableServiceInstances":1,"Nodes":2}},"Index":2,"NotModified":false,"Backend":0,"ResultsFilteredByACLs":false,"LastContact":0,"KnownLeader":true,"ConsistencyLevel":"leader"}"#;
+    let autopilot_health = r#"{"Healthy":false,"FailureTolerance":0,"Servers":[{"ID":"r1","Name":"n1","Address":"127.0.0.1:8300","SerfStatus":"none","Version":"","Leader":true,"LastContact":"never","LastTerm":0,"LastIndex":9,"Healthy":false,"Voter":true}]}"#;
     world
         .check(&[
             ("GET /v1/internal/ui/nodes", "", 200, &format!("[{node}]")),
@@ -283,20 +324,25 @@ async fn ui_endpoints_return_catalog_summaries() {
             ("GET /v1/internal/ui/node/none", "", 404, ""),
             ("GET /v1/internal/ui/node/", "", 400, "Missing node name"),
             ("GET /v1/internal/ui/services", "", 200, services),
-            ("GET /v1/internal/ui/nodes?filter=Node==other", "", 200, "[]"),
-            ("GET /v1/internal/ui/services?filter=Node.Node==other", "", 200, "[]"),
-            ("GET /v1/internal/ui/catalog-overview", "", 200, overview),
             (
-                "GET /v1/operator/usage",
+                "GET /v1/internal/ui/nodes?filter=Node==other",
                 "",
                 200,
-                r#"{"Usage":{"dc1":{"Services":2,"ServiceInstances":2,"ConnectServiceInstances":{"connect-proxy":1,"connect-native":0,"mesh-gateway":0,"ingress-gateway":0,"terminating-gateway":0,"api-gateway":0},"BillableServiceInstances":1,"Nodes":2}},"Index":2,"NotModified":false,"Backend":0,"ResultsFilteredByACLs":false,"LastContact":0,"KnownLeader":true,"ConsistencyLevel":"leader"}"#,
+                "[]",
             ),
+            (
+                "GET /v1/internal/ui/services?filter=Node.Node==other",
+                "",
+                200,
+                "[]",
+            ),
+            ("GET /v1/internal/ui/catalog-overview", "", 200, overview),
+            ("GET /v1/operator/usage", "", 200, usage),
             (
                 "GET /v1/operator/autopilot/health",
                 "",
                 429,
-                r#"{"Healthy":false,"FailureTolerance":0,"Servers":[{"ID":"r1","Name":"n1","Address":"127.0.0.1:8300","SerfStatus":"none","Version":"","Leader":true,"LastContact":"never","LastTerm":0,"LastIndex":9,"Healthy":false,"Voter":true}]}"#,
+                autopilot_health,
             ),
         ])
         .await;

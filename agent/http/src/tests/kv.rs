@@ -7,14 +7,16 @@ use super::world::World;
 #[tokio::test]
 async fn keys_can_be_written_read_and_deleted() {
     let world = World::start().await;
+    let with_flags = r#"[{"LockIndex":0,"Key":"a/b","Flags":42,"Value":"aGk=","CreateIndex":1,"ModifyIndex":1}]"#;
+    let without_value = r#"[{"LockIndex":0,"Key":"a/empty","Flags":0,"Value":null,"CreateIndex":2,"ModifyIndex":2}]"#;
     world
         .check(&[
             ("GET /v1/kv/a", "", 404, ""),
             ("PUT /v1/kv/a/b?flags=42", "hi", 200, "true"),
-            ("GET /v1/kv/a/b", "", 200, r#"[{"LockIndex":0,"Key":"a/b","Flags":42,"Value":"aGk=","CreateIndex":1,"ModifyIndex":1}]"#),
+            ("GET /v1/kv/a/b", "", 200, with_flags),
             ("GET /v1/kv/a/b?raw", "", 200, "hi"),
             ("PUT /v1/kv/a/empty", "", 200, "true"),
-            ("GET /v1/kv/a/empty", "", 200, r#"[{"LockIndex":0,"Key":"a/empty","Flags":0,"Value":null,"CreateIndex":2,"ModifyIndex":2}]"#),
+            ("GET /v1/kv/a/empty", "", 200, without_value),
             ("PUT /v1/kv/a/b?cas=0", "x", 200, "false"),
             ("PUT /v1/kv/a/b?cas=1", "x", 200, "true"),
             ("GET /v1/kv/?keys&separator=/", "", 200, r#"["a/"]"#),

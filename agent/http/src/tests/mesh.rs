@@ -92,15 +92,32 @@ async fn proxies_and_gateways_of_service_are_listed_and_filtered() {
         .await
         .json();
     assert_eq!(merged[0]["Service"]["Proxy"]["Mode"], "transparent");
+    let terminating_services = r#"[{"Gateway":{"Name":"tgw"},"Service":{"Name":"billing"},"GatewayKind":"terminating-gateway","SNI":"b.example","CreateIndex":8,"ModifyIndex":8}]"#;
+    let ingress_services = r#"[{"Gateway":{"Name":"igw"},"Service":{"Name":"web"},"GatewayKind":"ingress-gateway","Port":8080,"Protocol":"tcp","CreateIndex":9,"ModifyIndex":9}]"#;
     world
         .check(&[
             ("GET /v1/health/connect/", "", 400, "Missing service name"),
             ("GET /v1/health/ingress/", "", 400, "Missing service name"),
             ("GET /v1/catalog/connect/", "", 400, "Missing service name"),
-            ("GET /v1/catalog/gateway-services/", "", 400, "Missing gateway name"),
+            (
+                "GET /v1/catalog/gateway-services/",
+                "",
+                400,
+                "Missing gateway name",
+            ),
             ("GET /v1/catalog/gateway-services/none", "", 200, "[]"),
-            ("GET /v1/catalog/gateway-services/tgw", "", 200, r#"[{"Gateway":{"Name":"tgw"},"Service":{"Name":"billing"},"GatewayKind":"terminating-gateway","SNI":"b.example","CreateIndex":8,"ModifyIndex":8}]"#),
-            ("GET /v1/catalog/gateway-services/igw", "", 200, r#"[{"Gateway":{"Name":"igw"},"Service":{"Name":"web"},"GatewayKind":"ingress-gateway","Port":8080,"Protocol":"tcp","CreateIndex":9,"ModifyIndex":9}]"#),
+            (
+                "GET /v1/catalog/gateway-services/tgw",
+                "",
+                200,
+                terminating_services,
+            ),
+            (
+                "GET /v1/catalog/gateway-services/igw",
+                "",
+                200,
+                ingress_services,
+            ),
         ])
         .await;
     world.stop().await;
