@@ -107,7 +107,7 @@ impl DatacenterLinks {
                         server: server.clone(),
                         remote: remote.clone(),
                         own: own.clone(),
-                        joins_others: joins_others(config),
+                        joins_other_datacenters: joins_other_datacenters(config),
                     };
                     tokio::spawn(following.run(deps.stop));
                     tokio::spawn(join_own_servers(deps.lan, pool.clone(), own));
@@ -203,7 +203,7 @@ async fn start_pool(
 ) -> Option<Arc<Gossip>> {
     match health_thread::start_gossip(health, settings?, clock).await {
         Ok(pool) => return Some(Arc::new(pool)),
-        Err(cause) if !joins_others(config) => {
+        Err(cause) if !joins_other_datacenters(config) => {
             tracing::info!(reason = "gossip.wan_off", error = %cause, "other datacenters cannot join this server; if there are any, set ports.serf_wan to a free port");
         }
         Err(cause) => {
@@ -214,7 +214,7 @@ async fn start_pool(
 }
 
 /// Returns `true` if the configuration lists servers of other datacenters to join.
-fn joins_others(config: &RuntimeConfig) -> bool {
+fn joins_other_datacenters(config: &RuntimeConfig) -> bool {
     let join = &config.join_wan;
     !join.retry_join.is_empty() || !join.clouds.is_empty()
 }
@@ -269,7 +269,7 @@ struct PoolFollower {
     server: Server,
     remote: RemoteDatacenters,
     own: String,
-    joins_others: bool,
+    joins_other_datacenters: bool,
 }
 
 impl PoolFollower {
@@ -299,7 +299,7 @@ impl PoolFollower {
         let coordinates = coordinates.collect();
         let here = self.pool.coordinate();
         let found = reachable(&self.pool.members(), &self.own, here, &coordinates);
-        if found.is_empty() && self.joins_others && !self.remote.is_listed() {
+        if found.is_empty() && self.joins_other_datacenters && !self.remote.is_listed() {
             // Other datacenters are configured but not joined yet. Do not publish an empty list, or their names would
             // be reported as unknown.
             return;

@@ -14,7 +14,7 @@ use crate::placement::{Placement, Placements};
 
 /// The current owner, according to the catalog, of a service name that a project uses.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum NameHolder {
+pub(crate) enum NameOwner {
     /// The project itself owns the name, with the given placement.
     Own(Placement),
     /// The name is registered in `default` by a service that belongs to no project.
@@ -24,21 +24,21 @@ pub(crate) enum NameHolder {
 }
 
 /// Looks up the owner of `PROJECT/NAME` in the catalog.
-pub(crate) async fn name_holder(
+pub(crate) async fn name_owner(
     api: &dyn AgentHttpApi,
     service: ServiceName<'_>,
-) -> Result<NameHolder, String> {
+) -> Result<NameOwner, String> {
     if !api.projects_of(&service.key()).await?.is_empty() {
-        return Ok(NameHolder::Own(Placement::Namespace));
+        return Ok(NameOwner::Own(Placement::Namespace));
     }
     let mut projects = api.projects_of(service.name()).await?;
     if projects.contains(service.namespace()) {
-        return Ok(NameHolder::Own(Placement::Default));
+        return Ok(NameOwner::Own(Placement::Default));
     }
     Ok(match projects.pop_last() {
-        None => NameHolder::Unclaimed,
-        Some(project) if project.is_empty() => NameHolder::Machine,
-        Some(project) => NameHolder::OtherProject(project),
+        None => NameOwner::Unclaimed,
+        Some(project) if project.is_empty() => NameOwner::Machine,
+        Some(project) => NameOwner::OtherProject(project),
     })
 }
 
@@ -50,8 +50,8 @@ pub(crate) struct CallerResolver<'a> {
     pub(crate) mirrors_projects: bool,
     /// Results of the previous pass, keyed by `PROJECT/NAME`. Used as a fallback while a service has no instances or
     /// the servers are unreachable.
-    pub(crate) before: BTreeMap<String, NameHolder>,
-    pub(crate) found: BTreeMap<String, NameHolder>,
+    pub(crate) before: BTreeMap<String, NameOwner>,
+    pub(crate) found: BTreeMap<String, NameOwner>,
 }
 
 impl CallerResolver<'_> {
@@ -82,18 +82,18 @@ impl CallerResolver<'_> {
         }
         let is_claimed = self.host.claims.iter().any(|claim| claim.service == own);
         let falls_back_to_default = is_bare && !(is_claimed && self.mirrors_projects);
-        let holder = self.holder(service).await?;
+        let owner = self.owner(service).await?;
         let mut keys = BTreeSet::new();
         // Unless projects are mirrored to namespaces, a project's namespace exists only if a service was placed in it.
-        if self.mirrors_projects || !is_bare || holder == NameHolder::Own(Placement::Namespace) {
+        if self.mirrors_projects || !is_bare || owner == NameOwner::Own(Placement::Namespace) {
             keys.insert(own);
         }
         let mut warning = None;
-        match holder {
-            NameHolder::Own(Placement::Default) => _ = keys.insert(in_default),
-            NameHolder::Machine if falls_back_to_default => _ = keys.insert(in_default),
-            NameHolder::Unclaimed if keys.is_empty() => _ = keys.insert(in_default),
-            NameHolder::OtherProject(other) if is_bare && !is_claimed => {
+        match owner {
+            NameOwner::Own(Placement::Default) => _ = keys.insert(in_default),
+            NameOwner::Machine if falls_back_to_default => _ = keys.insert(in_default),
+            NameOwner::Unclaimed if keys.is_empty() => _ = keys.insert(in_default),
+            NameOwner::OtherProject(other) if is_bare && !is_claimed => {
                 warning = Some(format!(
                     "weft.allow: this project has no {text}; to allow the service of the project {other}, write default/{text}"
                 ));
@@ -121,23 +121,23 @@ impl CallerResolver<'_> {
             .collect()
     }
 
-    async fn holder(&mut self, service: ServiceName<'_>) -> Result<NameHolder, String> {
+    async fn owner(&mut self, service: ServiceName<'_>) -> Result<NameOwner, String> {
         let key = service.key().into_owned();
-        if let Some(holder) = self.found.get(&key) {
-            return Ok(holder.clone());
+        if let Some(owner) = self.found.get(&key) {
+            return Ok(owner.clone());
         }
-        let holder = match (name_holder(self.api, service).await, self.before.get(&key)) {
-            (Ok(NameHolder::Unclaimed) | Err(_), Some(before)) => before.clone(),
-            (holder, _) => holder?,
+        let owner = match (name_owner(self.api, service).await, self.before.get(&key)) {
+            (Ok(NameOwner::Unclaimed) | Err(_), Some(before)) => before.clone(),
+            (owner, _) => owner?,
         };
         // Prefer this host's placements, which may not have reached the catalog yet.
-        let holder = match self.placements.owner(service.name()) {
-            Some(other) if holder != NameHolder::Own(Placement::Namespace) => {
-                NameHolder::OtherProject(other.to_owned())
+        let owner = match self.placements.owner(service.name()) {
+            Some(other) if owner != NameOwner::Own(Placement::Namespace) => {
+                NameOwner::OtherProject(other.to_owned())
             }
-            _ => holder,
+            _ => owner,
         };
-        self.found.insert(key, holder.clone());
-        Ok(holder)
+        self.found.insert(key, owner.clone());
+        Ok(owner)
     }
 }

@@ -19,7 +19,7 @@ use weft_config::runtime::DockerAcmeConfig;
 use weft_proto::service_name::ServiceName;
 
 use crate::api::AgentHttpApi;
-use crate::callers::{CallerResolver, NameHolder, name_holder};
+use crate::callers::{CallerResolver, NameOwner, name_owner};
 use crate::entries::{self, WantedEntries};
 use crate::host_declarations::{ContainerEntries, HostDeclarations};
 use crate::https_gateway;
@@ -47,7 +47,7 @@ pub(crate) struct DeclarationWriter {
     placements: Placements,
     /// Running services for which the namespace has been verified to exist and be usable.
     prepared: BTreeSet<String>,
-    holders: BTreeMap<String, NameHolder>,
+    owners: BTreeMap<String, NameOwner>,
     /// Config entries that have been written, by service key.
     written: BTreeMap<String, WantedEntries>,
     acme: Option<DockerAcmeConfig>,
@@ -78,7 +78,7 @@ impl DeclarationWriter {
             saved: placements.clone(),
             placements,
             prepared: BTreeSet::new(),
-            holders: BTreeMap::new(),
+            owners: BTreeMap::new(),
             written: BTreeMap::new(),
             acme: None,
             is_gateway_written: false,
@@ -112,7 +112,7 @@ impl DeclarationWriter {
             };
             tokio::select! {
                 changed = declared.changed() => if changed.is_err() { return },
-                () = tokio::time::sleep(pause), if has_problems || !self.holders.is_empty() => {}
+                () = tokio::time::sleep(pause), if has_problems || !self.owners.is_empty() => {}
             }
         }
     }
@@ -164,19 +164,19 @@ impl DeclarationWriter {
             return Ok(());
         }
         let unknown = |why| format!("cannot determine whether the name {name} is free: {why}");
-        let holder = match (self.placements.get(service), self.placements.owner(name)) {
-            _ if self.mirrors_projects => NameHolder::Own(Placement::Namespace),
+        let owner = match (self.placements.get(service), self.placements.owner(name)) {
+            _ if self.mirrors_projects => NameOwner::Own(Placement::Namespace),
             (Some(placement @ (Placement::Default | Placement::Namespace)), _) => {
-                NameHolder::Own(placement)
+                NameOwner::Own(placement)
             }
-            (_, Some(other)) => NameHolder::OtherProject(other.to_owned()),
+            (_, Some(other)) => NameOwner::OtherProject(other.to_owned()),
             (Some(_), _) if self.api.has_namespace(namespace).await.map_err(unknown)? => {
-                NameHolder::Own(Placement::Namespace)
+                NameOwner::Own(Placement::Namespace)
             }
-            _ => name_holder(&*self.api, service).await.map_err(unknown)?,
+            _ => name_owner(&*self.api, service).await.map_err(unknown)?,
         };
-        if let NameHolder::Own(Placement::Default) | NameHolder::Machine | NameHolder::Unclaimed =
-            holder
+        if let NameOwner::Own(Placement::Default) | NameOwner::Machine | NameOwner::Unclaimed =
+            owner
         {
             self.placements.set(service, Placement::Default);
             return Ok(());
@@ -184,8 +184,8 @@ impl DeclarationWriter {
         self.api
             .create_namespace(namespace)
             .await
-            .map_err(|why| match holder {
-                NameHolder::OtherProject(other) => {
+            .map_err(|why| match owner {
+                NameOwner::OtherProject(other) => {
                     format!("the name {name} belongs to the project {other}, and weft {why}")
                 }
                 _ => why,
@@ -245,7 +245,7 @@ impl DeclarationWriter {
             host,
             placements: &self.placements,
             mirrors_projects: self.mirrors_projects,
-            before: std::mem::take(&mut self.holders),
+            before: std::mem::take(&mut self.owners),
             found: BTreeMap::new(),
         };
         for (key, containers) in by_key {
@@ -274,7 +274,7 @@ impl DeclarationWriter {
                     .extend(findings.clone());
             }
         }
-        self.holders = resolver.found;
+        self.owners = resolver.found;
     }
 
     async fn write_gateway(

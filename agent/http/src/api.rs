@@ -151,14 +151,14 @@ impl HttpApi {
     /// Logs that a limit was reached, at most once a second for each limit.
     pub(super) fn log_limit_reached(
         &self,
-        knob: &'static str,
+        setting: &'static str,
         client: Option<IpAddr>,
         enforced: bool,
     ) {
         let now = self.deps.clock.monotonic();
-        if let Some(repeated) = self.log_throttle.lock().admit(knob, now) {
+        if let Some(repeated) = self.log_throttle.lock().admit(setting, now) {
             let client = client.map_or_else(|| "-".to_owned(), |client| client.to_string());
-            tracing::warn!(limit = knob, peer.addr = %client, enforced, repeated, "a limit was reached");
+            tracing::warn!(limit = setting, peer.addr = %client, enforced, repeated, "a limit was reached");
         }
     }
 

@@ -145,15 +145,20 @@ impl LocalMetrics {
         }
     }
 
-    pub(super) fn wrote(&self) {
+    pub(super) fn count_write(&self) {
         self.writes.inc();
     }
 
-    pub(super) fn refused(&self) {
+    pub(super) fn count_refusal(&self) {
         self.refusals.inc();
     }
 
-    pub(super) fn ran_check(&self, type_name: &'static str, outcome: &'static str, took: Duration) {
+    pub(super) fn record_check_run(
+        &self,
+        type_name: &'static str,
+        outcome: &'static str,
+        took: Duration,
+    ) {
         let labels = [("type", type_name), ("outcome", outcome)];
         self.check_runs.get_or_create(&labels).inc();
         self.check_duration

@@ -237,7 +237,11 @@ impl LocalTable {
         let revision = self.next_revision();
         let mut service = definition.service.clone();
         self.tags.register(&service);
-        if let Some(old) = self.services.get(id).filter(|_| self.tags.are_written(id)) {
+        if let Some(old) = self
+            .services
+            .get(id)
+            .filter(|_| self.tags.are_in_catalog(id))
+        {
             service.tags.clone_from(&old.local.service.tags);
         } else if let Some(tags) = self.tags.take_inherited(id) {
             service.tags = tags;

@@ -88,7 +88,7 @@ impl TagOverrides {
 
     /// Returns `true` if the registered tags have been written to the catalog, after which the catalog's tags take
     /// precedence.
-    pub(super) fn are_written(&self, id: &str) -> bool {
+    pub(super) fn are_in_catalog(&self, id: &str) -> bool {
         self.services.get(id).is_some_and(|known| known.is_written)
     }
 

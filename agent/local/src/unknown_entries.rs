@@ -26,11 +26,11 @@ pub(super) enum UnknownEntryPolicy {
 }
 
 impl UnknownEntryPolicy {
-    pub(super) fn holds_service(&self, id: &str) -> bool {
+    pub(super) fn keeps_service(&self, id: &str) -> bool {
         matches!(self, Self::KeepListed { services, .. } if services.contains(lowercase_id(id).as_ref()))
     }
 
-    pub(super) fn holds_check(&self, check: &v1::Check) -> bool {
+    pub(super) fn keeps_check(&self, check: &v1::Check) -> bool {
         let Self::KeepListed { services, checks } = self else {
             return false;
         };

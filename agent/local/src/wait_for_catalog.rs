@@ -52,7 +52,7 @@ pub(super) struct CatalogWriteSpeed(AtomicBool);
 
 impl CatalogWriteSpeed {
     /// Records the duration of a write. `took` is `None` if the write failed.
-    pub(super) fn wrote(&self, took: Option<Duration>) {
+    pub(super) fn record_write(&self, took: Option<Duration>) {
         let quick = took.is_some_and(|took| took <= CATALOG_WAIT_MAX);
         self.0.store(quick, Ordering::Relaxed);
     }

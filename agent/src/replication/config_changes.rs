@@ -91,7 +91,10 @@ pub(super) fn namespace_changes(
 }
 
 /// Returns the name of an entry in `here` that `changes` would overwrite or delete.
-pub(super) fn lost_entry(here: &[ConfigEntry], changes: &[ConfigEntryCommand]) -> Option<String> {
+pub(super) fn overwritten_entry(
+    here: &[ConfigEntry],
+    changes: &[ConfigEntryCommand],
+) -> Option<String> {
     let known: BTreeSet<_> = here.iter().map(key_of).collect();
     let mut changed = changes.iter().filter_map(|change| change.entry.as_ref());
     let lost = changed.find(|entry| known.contains(&key_of(entry)))?;
@@ -178,7 +181,7 @@ mod tests {
         ] {
             let here = entries(here);
             let changes = config_changes(&here, entries(primary));
-            assert_eq!(lost_entry(&here, &changes).as_deref(), expected);
+            assert_eq!(overwritten_entry(&here, &changes).as_deref(), expected);
         }
     }
 

@@ -29,7 +29,7 @@ use weft_raft::RaftRole;
 use weft_server::Server;
 
 use acl_changes::{acl_changes, keep_own_tokens, lost_row};
-use config_changes::{check_not_lost, config_changes, lost_entry, namespace_changes};
+use config_changes::{check_not_lost, config_changes, namespace_changes, overwritten_entry};
 pub(crate) use primary::PrimaryServers;
 use primary::PrimarySource;
 use progress::{ReplicationMonitor, ReplicationSubject};
@@ -221,7 +221,8 @@ impl PrimaryFollower {
         let [written, deleted] = namespace_changes(&namespaces, rows.namespaces);
         self.check_no_local_data_lost(|| {
             let namespace = deleted.first().and_then(|change| change.namespace.as_ref());
-            lost_entry(&here, &changes).or(namespace.map(|lost| format!("namespace {}", lost.name)))
+            overwritten_entry(&here, &changes)
+                .or(namespace.map(|lost| format!("namespace {}", lost.name)))
         })?;
         let written = written.into_iter().map(Command::Namespace);
         self.write_all(

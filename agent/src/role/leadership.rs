@@ -75,10 +75,10 @@ async fn until_node_is_known(server: &Server, node: &str) {
         std::future::pending::<()>().await;
     }
     loop {
-        let (_, topics) = look_up(server, node);
+        let (_, topics) = find_node_in_catalog(server, node);
         let change = server.hub().watch(&topics);
         // Check again to catch changes made before the watch was registered.
-        if look_up(server, node).0 {
+        if find_node_in_catalog(server, node).0 {
             return;
         }
         change.await;
@@ -86,7 +86,7 @@ async fn until_node_is_known(server: &Server, node: &str) {
 }
 
 /// Returns whether `node` is in the catalog, along with the topics to watch for changes.
-fn look_up(server: &Server, node: &str) -> (bool, TopicSet) {
+fn find_node_in_catalog(server: &Server, node: &str) -> (bool, TopicSet) {
     let trace = ReadTrace::on();
     let is_known = server.state().read(&trace).node(node).rows.is_some();
     (is_known, trace.into_topics())

@@ -186,8 +186,8 @@ fn kind(raw: RawCheck, polled: Option<&str>) -> Result<CheckKind, DefinitionErro
     let tls = raw.tls;
     Ok(match polled {
         Some("http") => {
-            judge_url(&raw.http)?;
-            judge_request(&raw.method, &raw.header)?;
+            validate_url(&raw.http)?;
+            validate_http_request(&raw.method, &raw.header)?;
             CheckKind::Http(HttpCheck {
                 url: raw.http,
                 method: raw.method,
@@ -349,7 +349,7 @@ fn validate_thresholds(raw: &RawCheck) -> Result<CheckThresholds, DefinitionErro
     })
 }
 
-fn judge_url(url: &str) -> Result<(), DefinitionError> {
+fn validate_url(url: &str) -> Result<(), DefinitionError> {
     let refuse = |why: &str| {
         Err(DefinitionError::invalid(
             "check.http.url",
@@ -366,7 +366,7 @@ fn judge_url(url: &str) -> Result<(), DefinitionError> {
     }
 }
 
-fn judge_request(
+fn validate_http_request(
     method: &str,
     header: &BTreeMap<String, Vec<String>>,
 ) -> Result<(), DefinitionError> {

@@ -69,7 +69,7 @@ enum RequestKind {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct ExceededLimit {
     /// Name of the configuration setting that defines the limit.
-    pub(crate) knob: &'static str,
+    pub(crate) setting: &'static str,
     /// Configured requests per second.
     pub(crate) rate: f64,
     pub(crate) enforced: bool,
@@ -169,12 +169,12 @@ impl RateLimiter {
         let rate = limit.of(kind)?;
         let bucket = state.source(network(client), now).bucket(kind);
         let admitted = admit(bucket, now, rate, rate * BURST_SECONDS);
-        let knob = match kind {
+        let setting = match kind {
             RequestKind::Read => "limits.source_limits.read_rate",
             RequestKind::Write => "limits.source_limits.write_rate",
         };
         (!admitted).then_some(ExceededLimit {
-            knob,
+            setting,
             rate,
             enforced: limit.mode == LimitMode::Enforcing,
             reason: "http.rate.source",
@@ -198,12 +198,12 @@ impl RateLimiter {
         let rate = limit.of(kind)?;
         let bucket = state.server.bucket(kind);
         let admitted = admit(bucket, now, rate, rate * BURST_SECONDS);
-        let knob = match kind {
+        let setting = match kind {
             RequestKind::Read => "limits.request_limits.read_rate",
             RequestKind::Write => "limits.request_limits.write_rate",
         };
         (!admitted).then_some(ExceededLimit {
-            knob,
+            setting,
             rate,
             enforced: limit.mode == LimitMode::Enforcing,
             reason: "http.rate.server",
@@ -220,7 +220,7 @@ impl RateLimiter {
         let (rate, burst) = state.limits.rpc?;
         let admitted = admit(&mut state.rpc, now, rate, f64::from(burst));
         (!admitted).then_some(ExceededLimit {
-            knob: "limits.rpc_rate",
+            setting: "limits.rpc_rate",
             rate,
             enforced: true,
             reason: "http.rate.rpc",
@@ -248,11 +248,11 @@ impl ExceededLimit {
     /// Builds the error response, using Consul's message where Consul has one. `is_leader` is true if this server is the
     /// leader, in which case retrying a write on another server would not help.
     pub(crate) fn failure(&self, is_leader: bool) -> ApiError {
-        let knob = self.knob;
+        let setting = self.setting;
         let rate = self.rate;
         if self.reason == "http.rate.server" && is_leader && self.kind == RequestKind::Write {
             let text = format!(
-                "rate limit exceeded for operation that can only be performed by the leader, try again later ({knob} = {rate})"
+                "rate limit exceeded for operation that can only be performed by the leader, try again later ({setting} = {rate})"
             );
             let mut failure = ApiError::too_many(self.reason, text);
             failure.status = StatusCode::SERVICE_UNAVAILABLE;
@@ -265,7 +265,7 @@ impl ExceededLimit {
             "http.rate.rpc" => "RPC rate limit exceeded",
             _ => "Your IP is issuing too many requests, please rate limit your calls",
         };
-        ApiError::too_many(self.reason, format!("{text} ({knob} = {rate})"))
+        ApiError::too_many(self.reason, format!("{text} ({setting} = {rate})"))
     }
 }
 
@@ -501,8 +501,8 @@ mod tests {
 
     #[test]
     fn rate_limit_error_has_consul_message_and_setting_name() {
-        let beyond = |reason, knob, kind| ExceededLimit {
-            knob,
+        let beyond = |reason, setting, kind| ExceededLimit {
+            setting,
             rate: 2.5,
             enforced: true,
             reason,

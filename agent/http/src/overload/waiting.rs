@@ -131,8 +131,8 @@ mod tests {
             .collect();
         let refusal = waiting.enter(&limits, Some("greedy")).unwrap_err();
         assert_eq!(refusal.reason, "http.blocking.too_many_of_agent");
-        let knob = "limits.rpc_max_blocking_queries_per_agent";
-        assert!(refusal.text.contains(knob), "{}", refusal.text);
+        let setting = "limits.rpc_max_blocking_queries_per_agent";
+        assert!(refusal.text.contains(setting), "{}", refusal.text);
         let _other = waiting.enter(&limits, Some("other")).unwrap();
         let _direct = waiting.enter(&limits, None).unwrap();
         // The rejected request holds no permit.

@@ -293,12 +293,12 @@ impl ApiCall {
         Some(PacedBody::new(body, Arc::clone(clock), stall))
     }
 
-    /// Reads the whole body. Fails if `Content-Length` or the number of bytes received exceeds `max`. `knob` is the
+    /// Reads the whole body. Fails if `Content-Length` or the number of bytes received exceeds `max`. `setting` is the
     /// name of the setting to mention in the error.
-    pub(crate) async fn body(&mut self, max: u64, knob: &str) -> Result<Bytes, ApiError> {
+    pub(crate) async fn body(&mut self, max: u64, setting: &str) -> Result<Bytes, ApiError> {
         if let Some(RelayBody::Whole(whole)) = &self.body {
             return match whole.len() as u64 {
-                size if size > max => Err(ApiError::too_large(size, max, knob)),
+                size if size > max => Err(ApiError::too_large(size, max, setting)),
                 _ => Ok(whole.clone()),
             };
         }
@@ -307,14 +307,14 @@ impl ApiCall {
         // Reject without draining the body. A client that expects `100 Continue` has not sent the body yet, and reading
         // would prompt the client to send it.
         if let Some(size) = too_large.filter(|_| self.head.headers.contains_key(EXPECT)) {
-            return Err(ApiError::too_large(size, max, knob));
+            return Err(ApiError::too_large(size, max, setting));
         }
         let Some(mut body) = self.take_body() else {
             return Ok(Bytes::new());
         };
         if let Some(size) = too_large {
             body.discard().await;
-            return Err(ApiError::too_large(size, max, knob));
+            return Err(ApiError::too_large(size, max, setting));
         }
         let mut first = Bytes::new();
         let mut rest = BytesMut::new();
@@ -323,7 +323,7 @@ impl ApiCall {
             let size = (first.len() + rest.len() + data.len()) as u64;
             if size > max {
                 body.discard().await;
-                return Err(ApiError::too_large(size, max, knob));
+                return Err(ApiError::too_large(size, max, setting));
             }
             if first.is_empty() && rest.is_empty() {
                 first = data;

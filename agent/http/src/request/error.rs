@@ -112,11 +112,11 @@ impl ApiError {
         failure
     }
 
-    /// Creates a 413 error for a body larger than `max` bytes. `knob` is the name of the setting that defines the
+    /// Creates a 413 error for a body larger than `max` bytes. `setting` is the name of the setting that defines the
     /// limit.
-    pub(crate) fn too_large(size: u64, max: u64, knob: &str) -> Self {
+    pub(crate) fn too_large(size: u64, max: u64, setting: &str) -> Self {
         let text = format!(
-            "Request body({size} bytes) too large, max size: {max} bytes. See {knob} in the agent's configuration."
+            "Request body({size} bytes) too large, max size: {max} bytes. See {setting} in the agent's configuration."
         );
         Self::new(StatusCode::PAYLOAD_TOO_LARGE, "http.body.too_large", text)
     }

@@ -164,8 +164,8 @@ impl HttpApi {
             let size = whole.len() as u64;
             if size > max {
                 body.discard().await;
-                let knob = "limits.http_max_request_body_size";
-                return Err(ApiError::too_large(size, max, knob));
+                let setting = "limits.http_max_request_body_size";
+                return Err(ApiError::too_large(size, max, setting));
             }
         }
         Ok(whole.freeze())

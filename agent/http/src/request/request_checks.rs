@@ -141,8 +141,8 @@ impl HttpApi {
             return Ok(());
         };
         self.metrics
-            .count_rate_limited(exceeded.knob, exceeded.enforced);
-        self.log_limit_reached(exceeded.knob, client, exceeded.enforced);
+            .count_rate_limited(exceeded.setting, exceeded.enforced);
+        self.log_limit_reached(exceeded.setting, client, exceeded.enforced);
         if !exceeded.enforced {
             return Ok(());
         }

@@ -208,7 +208,7 @@ impl CheckTask {
             };
             drop(waits);
             let began = clock.monotonic();
-            let result = self.once(permit).await;
+            let result = self.run_once(permit).await;
             let Some(registry) = self.registry.upgrade() else {
                 return;
             };
@@ -221,7 +221,7 @@ impl CheckTask {
 
     /// Runs the check once. `permit` is released when the run completes or, if the check spawns a process, when that
     /// process exits.
-    async fn once(&self, permit: OwnedSemaphorePermit) -> RunResult {
+    async fn run_once(&self, permit: OwnedSemaphorePermit) -> RunResult {
         let limit = self.check.kind.time_limit();
         let output_max = output_limit(&self.check, self.settings.output_max);
         // These check types enforce their own timeout.

@@ -201,7 +201,7 @@ impl LocalStateInner {
 impl CheckRegistry for LocalStateInner {
     fn record_run(&self, check: &CheckDefinition, result: &RunResult, took: Duration) {
         self.metrics
-            .ran_check(check.kind.type_name(), result.outcome(), took);
+            .record_check_run(check.kind.type_name(), result.outcome(), took);
         let output = self.output_to_keep(&result.output);
         self.update(check, |table, now, due| {
             table.record_result(&check.id, result.status, output, now, due);

@@ -131,7 +131,7 @@ fn mark_unknown(
     }
     let removable: Vec<String> = services
         .iter()
-        .filter(|id| !unknown_policy.holds_service(id))
+        .filter(|id| !unknown_policy.keeps_service(id))
         .cloned()
         .collect();
     for id in removable {
@@ -142,7 +142,7 @@ fn mark_unknown(
     }
     let removable: Vec<String> = checks
         .iter()
-        .filter(|check| !unknown_policy.holds_check(check))
+        .filter(|check| !unknown_policy.keeps_check(check))
         .map(|check| check.id.clone())
         .collect();
     for id in removable {
@@ -180,7 +180,7 @@ fn unknown_checks(table: &LocalTable, remote: &CatalogNodeRows) -> Vec<Arc<v1::C
 fn adopt_tags(table: &mut LocalTable, remote: &CatalogNodeRows) {
     let mut changed = Vec::new();
     let all = table.services.iter();
-    for (id, entry) in all.filter(|(id, _)| table.tags.are_written(id)) {
+    for (id, entry) in all.filter(|(id, _)| table.tags.are_in_catalog(id)) {
         if let Some(theirs) = remote
             .services
             .get(id)
@@ -209,7 +209,7 @@ fn adopt_tags(table: &mut LocalTable, remote: &CatalogNodeRows) {
 /// in that case, because writing the service would revert the change.
 pub(crate) fn needs_tag_comparison(table: &LocalTable) -> bool {
     let mut dirty = table.unsynced.services().iter();
-    dirty.any(|id| table.tags.are_written(id))
+    dirty.any(|id| table.tags.are_in_catalog(id))
 }
 
 fn same_node(ours: &v1::Node, theirs: &v1::Node) -> bool {

@@ -314,7 +314,9 @@ impl AntiEntropyDriver {
             let started = local.clock.monotonic();
             let result = backend.register(command, &token.secret).await;
             let took = local.clock.monotonic().saturating_sub(started);
-            local.write_speed.wrote(result.is_ok().then_some(took));
+            local
+                .write_speed
+                .record_write(result.is_ok().then_some(took));
             FinishedCatalogWrite {
                 round,
                 sent,
@@ -332,7 +334,7 @@ impl AntiEntropyDriver {
             token,
             result,
         } = finished;
-        self.local.metrics.wrote();
+        self.local.metrics.count_write();
         self.entries_in_progress.release(&sent);
         let next = self.apply_write_result(&sent, &token, result.map(|outcome| outcome.result));
         if next != WriteConsequence::Continue {
@@ -375,7 +377,7 @@ impl AntiEntropyDriver {
                 WriteConsequence::Continue
             }
             Ok(Some(Verdict::Refusal(refusal))) => {
-                self.local.metrics.refused();
+                self.local.metrics.count_refusal();
                 // Treat a missing namespace like a missing permission, because it may take days to be fixed.
                 let lacks_namespace = refusal.reason == "namespace.unknown";
                 if !lacks_namespace || self.denied.remember(&refusal.message) {
@@ -406,7 +408,7 @@ impl AntiEntropyDriver {
                 WriteConsequence::Continue
             }
             Err(WriteError::Denied(error)) => {
-                self.local.metrics.refused();
+                self.local.metrics.count_refusal();
                 self.denied.log(&table, sent, token, &error);
                 table.node_alone |= sent.is_node_only();
                 plan::block(&mut table, sent);

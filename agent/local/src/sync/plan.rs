@@ -205,7 +205,7 @@ struct CatalogWritePlanner<'a> {
 }
 
 impl CatalogWritePlanner<'_> {
-    fn room(&self) -> usize {
+    fn free_write_slots(&self) -> usize {
         self.most.saturating_sub(self.writes.len())
     }
 
@@ -223,7 +223,10 @@ impl CatalogWritePlanner<'_> {
         let checks = checks
             .filter(|(id, gone)| !gone.blocked && !self.busy.has_check(id))
             .map(|(id, gone)| WrittenEntry::RemovedCheck(id.clone(), gone.revision));
-        let gone: Vec<WrittenEntry> = services.chain(checks).take(self.room()).collect();
+        let gone: Vec<WrittenEntry> = services
+            .chain(checks)
+            .take(self.free_write_slots())
+            .collect();
         let token = self.table.tokens.for_node();
         for written_entry in gone {
             let write = removal(&self.table.node, written_entry, token.clone());
@@ -235,7 +238,7 @@ impl CatalogWritePlanner<'_> {
         let ids = self.table.unsynced.services().iter();
         let ids = ids.filter(|id| !self.busy.has_service(id)).cloned();
         for id in ids.collect::<Vec<_>>() {
-            if self.room() == 0 {
+            if self.free_write_slots() == 0 {
                 return;
             }
             let entry = self.table.services.get(&id);
@@ -268,7 +271,7 @@ impl CatalogWritePlanner<'_> {
         let mut count = 0;
         let mut stale = Vec::new();
         for key in self.table.unsynced.checks() {
-            if count >= per_command * self.room() {
+            if count >= per_command * self.free_write_slots() {
                 break;
             }
             let service = self.table.services.get(&key.0);
@@ -292,7 +295,7 @@ impl CatalogWritePlanner<'_> {
         }
         for (token, keys) in ready.into_values() {
             for chunk in keys.chunks(per_command) {
-                if self.room() == 0 {
+                if self.free_write_slots() == 0 {
                     return;
                 }
                 self.register(None, chunk, token.clone());

@@ -501,7 +501,7 @@ fn apply(remote: &mut CatalogNodeRows, command: &Command) {
     }
 }
 
-fn settle(
+fn sync_until_idle(
     table: &mut LocalTable,
     remote: &mut CatalogNodeRows,
     unknown_policy: &mut UnknownEntryPolicy,
@@ -556,7 +556,7 @@ proptest! {
             (remote.services.keys().cloned().collect(), remote.checks.keys().cloned().collect());
 
         let mut unknown_policy = if has_lost_data { UnknownEntryPolicy::KeepAll } else { UnknownEntryPolicy::Remove };
-        settle(&mut table, &mut remote, &mut unknown_policy);
+        sync_until_idle(&mut table, &mut remote, &mut unknown_policy);
 
         for (id, entry) in table.services.iter() {
             prop_assert_eq!(&*remote.services[id], &entry.local.service);
