@@ -30,7 +30,6 @@ mod procfs;
 mod report;
 mod rows;
 mod scale;
-mod simulated_pool;
 mod soak;
 mod specialists;
 mod stopwatch;

@@ -3,6 +3,8 @@
 //!
 //! The propagation speed of gossip updates is measured by `weft-sim` instead.
 
+mod simulated_pool;
+
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::time::Duration;
@@ -10,6 +12,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use tokio::task::LocalSet;
 
+use self::simulated_pool::SimulatedPool;
 use crate::agents::ClientAgents;
 use crate::cluster::{BenchCluster, BenchSystem};
 use crate::http::{self, BenchConnection};
@@ -17,7 +20,6 @@ use crate::metrics::{RowMetrics, median};
 use crate::procfs::{self, ThreadTimes};
 use crate::rows::RowSink;
 use crate::scale::{self, GrowthLimit, total};
-use crate::simulated_pool::{self, SimulatedPool};
 use crate::stopwatch::{BenchStopwatch, millis};
 
 const SIZES: [u16; 3] = [100, 1_000, 10_000];
