@@ -100,7 +100,7 @@ fn agent_rows(proxies: &[AgentProxyEntry]) -> Vec<Vec<String>> {
             location(proxy),
             cell(addresses),
             index_cell(proxy.applied_index.unwrap_or(proxy.index), proxy.index),
-            cell(&proxy.leaf_expires),
+            cell(proxy.leaf_expires.as_deref().unwrap_or_default()),
             upstreams_cell(&proxy.upstreams),
             problems_cell(&proxy.problems),
         ]);

@@ -5,12 +5,11 @@ pub(crate) mod namespaces;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use serde_json::Value;
+use weft_api::agent_self::EffectiveAgentSettings;
 use weft_catalog::acl::{ANONYMOUS_ACCESSOR, MANAGEMENT_POLICY};
 
 use super::diagnostic_check::DiagnosticCheck;
-use super::facts::{ACL_TOKENS, AUTH_METHOD, AUTH_METHODS, AgentCheck, CheckFacts, SELF};
-use super::text::field_text;
+use super::facts::{AgentCheck, CheckFacts};
 use super::verdict::{CheckResult, CheckVerdict, pass_if_empty};
 
 /// Tokens that expire within this period are reported.
@@ -83,10 +82,10 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
     },
 ];
 
-/// Returns the agent's `DebugConfig`, or skips the check if ACLs are disabled.
-fn require_acls(facts: &CheckFacts) -> Result<&Value, CheckVerdict> {
-    let config = &facts.response(SELF)?["DebugConfig"];
-    if config["ACLsEnabled"] == true {
+/// Returns the agent's effective settings, or skips the check if ACLs are disabled.
+fn require_acls(facts: &CheckFacts) -> Result<&EffectiveAgentSettings, CheckVerdict> {
+    let config = &facts.agent()?.debug_config;
+    if config.acls_enabled {
         Ok(config)
     } else {
         Err(CheckVerdict::skipped("ACLs are not enabled"))
@@ -94,7 +93,7 @@ fn require_acls(facts: &CheckFacts) -> Result<&Value, CheckVerdict> {
 }
 
 fn default_policy(facts: &CheckFacts) -> CheckResult {
-    let policy = &require_acls(facts)?["ACLResolverSettings"]["ACLDefaultPolicy"];
+    let policy = &require_acls(facts)?.acl_resolver.default_policy;
     Ok(if policy == "allow" {
         CheckVerdict::warning("the default ACL policy allows every request that no rule denies")
     } else {
@@ -104,11 +103,11 @@ fn default_policy(facts: &CheckFacts) -> CheckResult {
 
 fn anonymous(facts: &CheckFacts) -> CheckResult {
     require_acls(facts)?;
-    let tokens = facts.rows(ACL_TOKENS)?.into_iter();
-    let mut anonymous = tokens.filter(|token| token["AccessorID"] == ANONYMOUS_ACCESSOR);
+    let tokens = facts.acl_tokens()?.iter();
+    let mut anonymous = tokens.filter(|token| token.accessor_id == ANONYMOUS_ACCESSOR);
     let manages = anonymous.any(|token| {
-        let mut policies = token["Policies"].as_array().into_iter().flatten();
-        policies.any(|policy| policy["ID"] == MANAGEMENT_POLICY)
+        let mut policies = token.grants.policies.iter();
+        policies.any(|policy| policy.id == MANAGEMENT_POLICY)
     });
     Ok(if manages {
         CheckVerdict::warning("requests without a token have full access")
@@ -119,26 +118,23 @@ fn anonymous(facts: &CheckFacts) -> CheckResult {
 
 fn login_keys(facts: &CheckFacts) -> CheckResult {
     require_acls(facts)?;
-    let methods = facts.rows(AUTH_METHODS)?.into_iter();
-    let names = methods
-        .filter(|method| method["Type"] == "jwt")
-        .map(|method| field_text(method, "Name"));
+    let methods = facts
+        .auth_methods()?
+        .iter()
+        .filter(|method| method.method_type == "jwt");
     // Collect before using `?`, so that all auth methods are requested concurrently.
-    let methods: Vec<_> = names
-        .map(|name| facts.response(&format!("{AUTH_METHOD}{name}")))
+    let methods: Vec<_> = methods
+        .map(|method| facts.auth_method(&method.name))
         .collect();
     let mut open = Vec::new();
     for method in methods {
         let method = method?;
-        let url = field_text(&method["Config"], "JWKSURL");
+        let url = &method.config.key_set_url;
         let is_local = ["127.", "localhost", "[::1]"]
             .iter()
             .any(|host| url.starts_with(&format!("http://{host}")));
         if url.starts_with("http://") && !is_local {
-            open.push(format!(
-                "{} gets its keys from {url}",
-                field_text(method, "Name")
-            ));
+            open.push(format!("{} gets its keys from {url}", method.name));
         }
     }
     pass_if_empty(open, CheckVerdict::Warning)
@@ -149,15 +145,13 @@ fn login_keys(facts: &CheckFacts) -> CheckResult {
 fn expiring_tokens(facts: &CheckFacts) -> CheckResult {
     require_acls(facts)?;
     let soon = facts.time_after(EXPIRY_WARNING_PERIOD);
-    let tokens = facts.rows(ACL_TOKENS)?.into_iter();
-    let own = tokens.filter(|token| field_text(token, "AuthMethod").is_empty());
+    let tokens = facts.acl_tokens()?.iter();
+    let own = tokens.filter(|token| token.auth_method.is_empty());
     let ending = own.filter_map(|token| {
-        let end = token["ExpirationTime"]
-            .as_str()
-            .filter(|end| *end < soon.as_str())?;
-        let accessor = field_text(token, "AccessorID");
-        Some(match field_text(token, "Description") {
-            none if none.is_empty() => format!("the token {accessor} expires {end}"),
+        let end = Some(&token.expiration_time).filter(|end| !end.is_empty() && **end < soon)?;
+        let accessor = &token.accessor_id;
+        Some(match token.description.as_str() {
+            "" => format!("the token {accessor} expires {end}"),
             name => format!("the token {accessor} ({name}) expires {end}"),
         })
     });
@@ -167,12 +161,10 @@ fn expiring_tokens(facts: &CheckFacts) -> CheckResult {
 /// Warns about non-loopback HTTPS listeners that accept unauthenticated clients. Plaintext listeners are covered by the
 /// `agent.exposed` check.
 fn open_api(facts: &CheckFacts) -> CheckResult {
-    let config = &facts.response(SELF)?["DebugConfig"];
-    let is_protected =
-        config["ACLsEnabled"] == true || config["TLS"]["HTTPS"]["VerifyIncoming"] == true;
-    let listeners = config["HTTPSAddrs"].as_array().into_iter().flatten();
-    let open = listeners.filter_map(|listener| {
-        let address = listener.as_str()?.strip_prefix("tcp://")?;
+    let config = &facts.agent()?.debug_config;
+    let is_protected = config.acls_enabled || config.tls.https.verify_incoming;
+    let open = config.https_addresses.iter().filter_map(|listener| {
+        let address = listener.strip_prefix("tcp://")?;
         let ip = address.parse::<SocketAddr>().ok()?.ip().to_canonical();
         (!is_protected && !ip.is_loopback())
             .then(|| format!("every program that reaches {address} has full access to the API"))

@@ -3,24 +3,20 @@
 pub(crate) mod limits;
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
 use std::time::Duration;
 
-use serde_json::Value;
+use weft_api::health::HealthCheckEntry;
 use weft_base::{ShellCommand, counted};
 
 use self::limits::USED_MAX_PERCENT;
 use super::diagnostic_check::DiagnosticCheck;
-use super::facts::{
-    AgentCheck, CHECKS as CHECKS_PATH, CheckFacts, HOST, MEMBERS, SELF, SERVICES, is_denied,
-};
-use super::servers::program_version;
-use super::text::{field_text, listed};
+use super::facts::{AgentCheck, CheckFacts, UNRESOLVED, is_denied};
+use super::text::listed;
 use super::verdict::{CheckResult, CheckVerdict, pass_if_empty};
-use crate::facts::{LATER_CHECKS, LATER_HISTORY, OWN_FINDINGS, UNRESOLVED};
-use crate::metrics::history::AgentHistory;
+use crate::members::is_loopback;
+use crate::paths::SELF;
 use crate::services::SIDECAR_SUFFIX;
-use crate::services::changes::{HealthCheckRow, parse};
+use crate::services::changes::is_stopping;
 use crate::verdict::{CheckProblem, fail_if_marked, pass_if_no_problems};
 
 /// Minimum share of free memory, disk space or inodes, in percent.
@@ -119,19 +115,28 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
         id: "agent.memory",
         condition: "the machine has free memory",
         hint: "weft itself needs about 15 MiB on a client: find the largest processes with top -o RES",
-        evaluate: |facts| free(facts, "Memory", "available"),
+        evaluate: |facts| {
+            let memory = &facts.host()?.memory;
+            free_share("memory", memory.available, memory.total)
+        },
     },
     DiagnosticCheck {
         id: "agent.disk",
         condition: "the machine's root file system has free space",
         hint: "find the largest directories with du -xh / | sort -h | tail",
-        evaluate: |facts| free(facts, "Disk", "free"),
+        evaluate: |facts| {
+            let disk = &facts.host()?.disk;
+            free_share("disk", disk.free, disk.total)
+        },
     },
     DiagnosticCheck {
         id: "agent.inodes",
         condition: "the machine's root file system has free inodes",
         hint: "find the directories with the most files: du -x --inodes / | sort -n | tail",
-        evaluate: inodes,
+        evaluate: |facts| {
+            let disk = &facts.host()?.disk;
+            free_share("inodes", disk.inodes_free, disk.inodes_total)
+        },
     },
     DiagnosticCheck {
         id: "agent.files",
@@ -199,15 +204,11 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
 ];
 
 fn answers(facts: &CheckFacts) -> CheckResult {
-    match facts.response(SELF) {
-        Ok(about) => {
-            let config = &about["Config"];
-            let name = field_text(config, "NodeName");
-            let kind = if config["Server"] == true {
-                "server"
-            } else {
-                "client"
-            };
+    match facts.require_response(SELF) {
+        Ok(()) => {
+            let config = &facts.agent()?.config;
+            let name = &config.node_name;
+            let kind = if config.server { "server" } else { "client" };
             Ok(CheckVerdict::Passed(format!("{kind} {name}")))
         }
         Err(_) if facts.access_error().is_some() => {
@@ -238,7 +239,7 @@ fn permissions(facts: &CheckFacts) -> CheckResult {
         let problem = CheckProblem::new(format!("{cause}, so most checks cannot run"));
         return Ok(CheckVerdict::Failed(vec![problem.with_remedy(remedy)]));
     }
-    facts.response(SELF)?;
+    facts.require_response(SELF)?;
     facts.defer_until_facts_complete()?;
     let errors = facts.responses.iter();
     let denied = errors.filter_map(|(path, answer)| {
@@ -258,27 +259,21 @@ fn permissions(facts: &CheckFacts) -> CheckResult {
 /// more detail.
 fn own_findings(facts: &CheckFacts) -> CheckResult {
     if facts.access_error().is_none() {
-        return facts.response(SELF).map(|_| CheckVerdict::passed());
+        return facts
+            .require_response(SELF)
+            .map(|()| CheckVerdict::passed());
     }
-    let found = facts.response(OWN_FINDINGS)?["Findings"]
-        .as_array()
-        .into_iter()
-        .flatten();
-    fail_if_marked(found.map(|finding| {
-        let text = format!(
-            "{} ({})",
-            field_text(finding, "Detail"),
-            field_text(finding, "ID")
-        );
+    fail_if_marked(facts.own_findings()?.findings.iter().map(|finding| {
+        let text = format!("{} ({})", finding.detail, finding.id);
         (
-            finding["Status"] == "critical",
-            CheckProblem::new(text).with_remedy(field_text(finding, "Hint")),
+            finding.status == "critical",
+            CheckProblem::new(text).with_remedy(&finding.hint),
         )
     }))
 }
 
 fn version(facts: &CheckFacts) -> CheckResult {
-    let theirs = program_version(&facts.response(SELF)?["Member"]);
+    let theirs = facts.agent()?.member.weft_version();
     let theirs = theirs.ok_or_else(|| CheckVerdict::skipped("it is not a weft agent"))?;
     let ours = env!("CARGO_PKG_VERSION");
     if theirs == ours {
@@ -290,26 +285,20 @@ fn version(facts: &CheckFacts) -> CheckResult {
 }
 
 fn exposed(facts: &CheckFacts) -> CheckResult {
-    let warnings = &facts.response(SELF)?["DebugConfig"]["Exposed"];
-    let warnings = warnings.as_array().into_iter().flatten();
-    let warnings = warnings.filter_map(Value::as_str).map(str::to_owned);
-    pass_if_empty(warnings.collect(), CheckVerdict::Warning)
+    let warnings = &facts.agent()?.debug_config.exposed;
+    pass_if_empty(warnings.clone(), CheckVerdict::Warning)
 }
 
 fn duplicate_keys(facts: &CheckFacts) -> CheckResult {
-    #[derive(serde::Deserialize)]
-    struct AgentSelf {
-        #[serde(rename = "DuplicateConfigKeys", default)]
-        duplicates: Vec<String>,
-    }
-    let agent: AgentSelf = parse(facts.response(SELF)?)?;
-    pass_if_empty(agent.duplicates, CheckVerdict::Warning)
+    let duplicates = &facts.agent()?.duplicate_config_keys;
+    pass_if_empty(duplicates.clone(), CheckVerdict::Warning)
 }
 
 fn address(facts: &CheckFacts) -> CheckResult {
     let addresses = facts
         .history()?
         .addresses
+        .as_ref()
         .ok_or_else(|| CheckVerdict::skipped("the machine's addresses cannot be read"))?;
     if addresses.lost.is_empty() {
         return Ok(CheckVerdict::passed());
@@ -323,7 +312,10 @@ fn address(facts: &CheckFacts) -> CheckResult {
     let problem = if present.is_empty() {
         CheckProblem::new(text).with_remedy(format!("restore the address {lost} on {node}"))
     } else {
-        CheckProblem::new(format!("{text}; its address is now {present}")).with_remedy(format!("restart the agent on {node} (systemctl restart weft); if bind_addr or advertise_addr is {lost}, change it to {present} first"))
+        CheckProblem::new(format!("{text}; its address is now {present}")).with_remedy(format!(
+            "restart the agent on {node} (systemctl restart weft); if bind_addr or advertise_addr \
+             is {lost}, change it to {present} first"
+        ))
     };
     Ok(CheckVerdict::Failed(vec![problem]))
 }
@@ -347,7 +339,7 @@ fn in_sync(facts: &CheckFacts) -> CheckResult {
                 "the agent has not synced {} to the catalog",
                 counted(count, "registration")
             ));
-            CheckVerdict::Failed(vec![problem.suspecting("node", &facts.node_name()?)])
+            CheckVerdict::Failed(vec![problem.suspecting("node", facts.node_name()?)])
         }
     })
 }
@@ -364,28 +356,24 @@ fn lost_registrations(facts: &CheckFacts) -> CheckResult {
 
 /// Returns the IDs of local instances that are starting, draining or in maintenance, and therefore not expected to be
 /// healthy. An empty ID represents the whole node.
-pub(crate) fn inactive_instances(facts: &CheckFacts) -> Result<BTreeSet<String>, CheckVerdict> {
-    let mut inactive = facts.history().unwrap_or_default().starting_instances;
-    let checks = HealthCheckRow::read_all(facts, CHECKS_PATH)?.into_iter();
-    inactive.extend(
-        checks
-            .filter(|check| check.is_maintenance() || check.is_stopping())
-            .map(|check| check.service_id),
-    );
-    Ok(inactive)
+pub(crate) fn inactive_instances(facts: &CheckFacts) -> Result<BTreeSet<&str>, CheckVerdict> {
+    let history = facts.history().into_iter();
+    let starting = history.flat_map(|history| &history.starting_instances);
+    let checks = facts.local_checks()?.values();
+    let stopped = checks
+        .filter(|check| check.is_maintenance() || is_stopping(check))
+        .map(|check| &check.service_id);
+    Ok(starting.chain(stopped).map(String::as_str).collect())
 }
 
 /// Fetches the history again and returns the IDs of the instances that are starting. Call this when an instance appears
 /// unhealthy, because it may have been registered after the first history request.
-pub(crate) fn later_starting_instances(facts: &CheckFacts) -> Option<BTreeSet<String>> {
-    let history = facts
-        .response(LATER_HISTORY)
-        .and_then(parse::<AgentHistory>);
-    Some(history.ok()?.starting_instances)
+pub(crate) fn later_starting_instances(facts: &CheckFacts) -> Option<&BTreeSet<String>> {
+    Some(&facts.later_history().ok()?.starting_instances)
 }
 
 fn checks(facts: &CheckFacts) -> CheckResult {
-    let services = facts.rows(SERVICES);
+    let services = facts.local_services();
     let inactive = inactive_instances(facts);
     let services = services?;
     let inactive = inactive?;
@@ -393,15 +381,17 @@ fn checks(facts: &CheckFacts) -> CheckResult {
         return Err(CheckVerdict::skipped("the node is in maintenance"));
     }
     // Ignore a sidecar's alias check, which only mirrors the checks of its service.
-    let is_repetition = |check: &HealthCheckRow| {
+    let is_repetition = |check: &HealthCheckEntry| {
         check.is_alias()
-            && services.iter().any(|service| {
-                service["ID"] == check.service_id.as_str() && service["Kind"] == "connect-proxy"
-            })
+            && services
+                .values()
+                .any(|service| service.id == check.service_id && service.kind == "connect-proxy")
     };
-    let mut failing = HealthCheckRow::read_all(facts, CHECKS_PATH)?;
+    let mut failing: Vec<_> = facts.local_checks()?.values().collect();
     failing.retain(|check| {
-        !check.is_passing() && !inactive.contains(&check.service_id) && !is_repetition(check)
+        !check.is_passing()
+            && !inactive.contains(check.service_id.as_str())
+            && !is_repetition(check)
     });
     drop_checks_of_starting_instances(facts, &mut failing);
     if failing.is_empty() {
@@ -428,7 +418,7 @@ fn checks(facts: &CheckFacts) -> CheckResult {
 /// The health checks and the history are fetched concurrently, so an instance may register or become healthy between
 /// the two requests. This function fetches the history again and keeps only checks that fail both before and after that
 /// request.
-fn drop_checks_of_starting_instances(facts: &CheckFacts, failing: &mut Vec<HealthCheckRow>) {
+fn drop_checks_of_starting_instances(facts: &CheckFacts, failing: &mut Vec<&HealthCheckEntry>) {
     if failing.is_empty() {
         return;
     }
@@ -436,36 +426,22 @@ fn drop_checks_of_starting_instances(facts: &CheckFacts, failing: &mut Vec<Healt
         return;
     };
     failing.retain(|check| !starting.contains(&check.service_id));
-    if let Ok(later) = HealthCheckRow::read_all(facts, LATER_CHECKS) {
-        let later = later.iter().filter(|check| !check.is_passing());
-        let ids: BTreeSet<&str> = later.map(|check| check.id.as_str()).collect();
-        failing.retain(|check| ids.contains(check.id.as_str()));
+    if let Ok(later) = facts.later_local_checks() {
+        let later = later.values().filter(|check| !check.is_passing());
+        let ids: BTreeSet<&str> = later.map(|check| check.check_id.as_str()).collect();
+        failing.retain(|check| ids.contains(check.check_id.as_str()));
     }
 }
 
-fn free(facts: &CheckFacts, what: &str, free: &str) -> CheckResult {
-    free_share(what, &facts.response(HOST)?[what], (free, "total"))
-}
-
-fn inodes(facts: &CheckFacts) -> CheckResult {
-    let disk = &facts.response(HOST)?["Disk"];
-    free_share("Inodes", disk, ("inodesFree", "inodesTotal"))
-}
-
-/// Warns if less than `FREE_MIN_PERCENT` of a resource is free. `names` contains the field names of the free amount and
-/// the total.
-fn free_share(what: &str, all: &Value, names: (&str, &str)) -> CheckResult {
-    let number = |name: &str| all[name].as_f64().unwrap_or_default();
-    let free = number(names.0);
-    let total = number(names.1);
-    if total == 0.0 {
+/// Warns if less than `FREE_MIN_PERCENT` of a resource is free.
+fn free_share(resource: &str, free: u64, total: u64) -> CheckResult {
+    if total == 0 {
         return Err(CheckVerdict::skipped("the system does not report it"));
     }
-    let percent = free * 100.0 / total;
+    let percent = free as f64 * 100.0 / total as f64;
     Ok(if percent < FREE_MIN_PERCENT {
         CheckVerdict::warning(format!(
-            "the machine has only {percent:.0} % of its {} free",
-            what.to_lowercase()
+            "the machine has only {percent:.0} % of its {resource} free"
         ))
     } else {
         CheckVerdict::Passed(format!("{percent:.0} % free"))
@@ -489,10 +465,14 @@ fn open_files(facts: &CheckFacts) -> CheckResult {
 
 fn blocking_queries(facts: &CheckFacts) -> CheckResult {
     let waiting = facts.metric("weft_http_blocking_queries")?;
-    let limit = facts.response(SELF)?["DebugConfig"]["HTTPMaxBlockingQueries"].as_f64();
+    let limit = facts.agent()?.debug_config.max_blocking_queries;
     let limit =
         limit.ok_or_else(|| CheckVerdict::skipped("the agent does not report its limit"))?;
-    Ok(used_share("waiting blocking queries", waiting, limit))
+    Ok(used_share(
+        "waiting blocking queries",
+        waiting,
+        limit as f64,
+    ))
 }
 
 fn waiting_checks(facts: &CheckFacts) -> CheckResult {
@@ -532,39 +512,30 @@ fn keeps_failing(facts: &CheckFacts, name: &str, kind: &str, action: &str) -> Ch
     pass_if_empty(problems, CheckVerdict::Warning)
 }
 
-/// Returns `true` if the given field of `row` (`Addr` or `Address`) is a loopback address (127.0.0.0/8 or ::1).
-pub(crate) fn is_loopback(row: &Value, field: &str) -> bool {
-    let address = row[field].as_str().unwrap_or_default();
-    let address: Result<IpAddr, _> = address.parse();
-    address.is_ok_and(|address| address.to_canonical().is_loopback())
-}
-
 /// Warns about services registered with a loopback address in a multi-machine cluster. Services with a reachable
 /// sidecar are exempt, because only local programs connect to them directly.
 fn loopback_services(facts: &CheckFacts) -> CheckResult {
-    let services = facts.rows(SERVICES);
-    let members = facts.rows(MEMBERS);
+    let services = facts.local_services();
+    let members = facts.members();
     let services = services?;
     let members = members?;
-    if is_loopback(&facts.response(SELF)?["Member"], "Addr") || members.len() < 2 {
+    if is_loopback(&facts.agent()?.member.addr) || members.len() < 2 {
         return Err(CheckVerdict::skipped("the cluster is on one machine"));
     }
     let proxied: BTreeSet<&str> = services
-        .iter()
-        .filter(|service| !is_loopback(service, "Address"))
-        .filter_map(|service| service["Proxy"]["DestinationServiceID"].as_str())
+        .values()
+        .filter(|service| !is_loopback(&service.address))
+        .map(|service| service.proxy.destination_service_id.as_str())
         .collect();
-    let hidden = services.iter().filter(|service| {
-        let id = service["ID"].as_str().unwrap_or_default();
-        is_loopback(service, "Address") && !proxied.contains(id)
-    });
+    let hidden = services
+        .values()
+        .filter(|service| is_loopback(&service.address) && !proxied.contains(service.id.as_str()));
     let hidden = hidden.map(|service| {
-        let id = field_text(service, "ID");
-        let address = field_text(service, "Address");
         CheckProblem::new(format!(
-            "{id} is registered at {address}, which other machines cannot reach"
+            "{} is registered at {}, which other machines cannot reach",
+            service.id, service.address
         ))
-        .about("service", &field_text(service, "Service"))
+        .about("service", &service.service)
     });
     pass_if_no_problems(hidden, CheckVerdict::Warning)
 }

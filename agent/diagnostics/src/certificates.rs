@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use weft_api::ca::MeshRootEntry;
 use weft_base::ShellCommand;
 use weft_proto::clock::rfc3339;
 use weft_proto::ids::UnixMillis;
 
 use super::diagnostic_check::DiagnosticCheck;
-use super::facts::{AgentCheck, CA_PROVIDER, CheckFacts, ENTRIES, ROOTS, SELF};
-use super::local_test::LocalTest;
-use super::text::{field_text, rounded_duration};
+use super::facts::{AgentCheck, CheckFacts};
+use super::local_test::{LocalTest, LocalTestOutput};
+use super::text::rounded_duration;
 use super::verdict::{CheckResult, CheckVerdict, pass_if_empty};
-use crate::facts::PROXIES;
 use crate::verdict::{CheckProblem, fail_if_marked};
 
 /// Minimum remaining validity of the active root certificate in days.
@@ -111,33 +111,27 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
     },
 ];
 
-/// Returns `(NotBefore, NotAfter)` of the active root certificate, if there is one.
-fn active_root_validity(facts: &CheckFacts) -> Result<Option<(String, String)>, CheckVerdict> {
-    let answer = facts.response(ROOTS)?;
-    let roots = answer["Roots"].as_array().into_iter().flatten();
-    let mut active = roots.filter(|root| root["Active"] == true);
-    let times = |root| (field_text(root, "NotBefore"), field_text(root, "NotAfter"));
-    Ok(active.next().map(times))
+fn active_root(facts: &CheckFacts) -> Result<Option<&MeshRootEntry>, CheckVerdict> {
+    Ok(facts.mesh_roots()?.roots.iter().find(|root| root.active))
 }
 
-/// Returns `(NotBefore, NotAfter)` of the active root certificate, or skips the check if there is no such certificate.
-fn require_active_root(facts: &CheckFacts) -> Result<(String, String), CheckVerdict> {
-    active_root_validity(facts)?
-        .ok_or_else(|| CheckVerdict::skipped("there is no root certificate"))
+/// Returns the active root certificate, or skips the check if there is no such certificate.
+fn require_active_root(facts: &CheckFacts) -> Result<&MeshRootEntry, CheckVerdict> {
+    active_root(facts)?.ok_or_else(|| CheckVerdict::skipped("there is no root certificate"))
 }
 
 fn root(facts: &CheckFacts) -> CheckResult {
-    Ok(match active_root_validity(facts)? {
-        Some(_) => CheckVerdict::Passed(field_text(facts.response(ROOTS)?, "TrustDomain")),
+    Ok(match active_root(facts)? {
+        Some(_) => CheckVerdict::Passed(facts.mesh_roots()?.trust_domain.clone()),
         None => CheckVerdict::failed("the mesh has no root certificate"),
     })
 }
 
 fn root_expiry(facts: &CheckFacts) -> CheckResult {
-    let (_, ends) = require_active_root(facts)?;
-    Ok(if ends < facts.in_days(0) {
+    let ends = &require_active_root(facts)?.not_after;
+    Ok(if *ends < facts.in_days(0) {
         CheckVerdict::failed(format!("the root certificate expired {ends}"))
-    } else if ends < facts.in_days(ROOT_MIN_DAYS) {
+    } else if *ends < facts.in_days(ROOT_MIN_DAYS) {
         CheckVerdict::warning(format!("the root certificate expires {ends}"))
     } else {
         CheckVerdict::Passed(format!("until {ends}"))
@@ -145,9 +139,9 @@ fn root_expiry(facts: &CheckFacts) -> CheckResult {
 }
 
 fn provider(facts: &CheckFacts) -> CheckResult {
-    let status = facts.response(CA_PROVIDER)?;
+    let status = facts.ca_provider()?;
     let set_config = "give the CA a new token or an auth method with weft connect ca set-config";
-    let reason = field_text(status, "Reason");
+    let reason = &status.reason;
     if !reason.is_empty() {
         let remedy = match reason.as_str() {
             "vault.sealed" => "vault operator unseal".to_owned(),
@@ -158,52 +152,50 @@ fn provider(facts: &CheckFacts) -> CheckResult {
             "vault.denied" => "add the path to the token's policy: vault policy write".to_owned(),
             reason => format!("weft explain {reason}"),
         };
-        let problem = CheckProblem::new(format!("{} ({reason})", field_text(status, "Problem")));
+        let problem = CheckProblem::new(format!("{} ({reason})", status.problem));
         return Ok(CheckVerdict::Failed(vec![problem.with_remedy(remedy)]));
     }
-    Ok(match status["TokenExpires"].as_str() {
+    Ok(match status.token_expires.as_deref() {
         Some(ends) if *ends < *facts.in_days(TOKEN_MIN_DAYS) => {
             let problem = CheckProblem::new(format!(
                 "the token for Vault cannot be renewed, and expires {ends}"
             ));
             CheckVerdict::Warning(vec![problem.with_remedy(set_config.to_owned())])
         }
-        _ => CheckVerdict::Passed(field_text(status, "Provider")),
+        _ => CheckVerdict::Passed(status.provider.clone()),
     })
 }
 
 /// Reports failed conditions of ACME certificates. A certificate that is not issued or has expired is a failure rather
 /// than a warning, because it cannot be served.
 fn acme(facts: &CheckFacts) -> CheckResult {
-    let entries = facts.rows(ENTRIES)?.into_iter();
+    let entries = facts.entries()?.iter();
     let entries: Vec<_> = entries
-        .filter(|entry| entry["Kind"] == "acme-certificate")
+        .filter(|entry| entry.kind == "acme-certificate")
         .collect();
     if entries.is_empty() {
         return Err(CheckVerdict::skipped("there is no acme-certificate"));
     }
     let mut problems = Vec::new();
     for entry in entries {
-        let conditions = entry["Status"]["Conditions"].as_array();
-        let failed = conditions.into_iter().flatten();
-        for condition in failed.filter(|condition| condition["Status"] == "False") {
-            let name = field_text(entry, "Name");
-            let problem =
-                CheckProblem::new(format!("{name}: {}", field_text(condition, "Message")))
-                    .with_remedy(format!(
-                        "fix the cause, then run {}",
-                        ShellCommand::new("weft acme renew").arg(&name)
-                    ))
-                    .about("entry", &format!("acme-certificate/{name}"));
-            problems.push((condition["Type"] == "Issued", problem));
+        let conditions = entry.status.conditions.iter();
+        for condition in conditions.filter(|condition| condition.status == "False") {
+            let name = &entry.name;
+            let problem = CheckProblem::new(format!("{name}: {}", condition.message))
+                .with_remedy(format!(
+                    "fix the cause, then run {}",
+                    ShellCommand::new("weft acme renew").arg(name)
+                ))
+                .about("entry", &format!("acme-certificate/{name}"));
+            problems.push((condition.condition_type == "Issued", problem));
         }
     }
     fail_if_marked(problems)
 }
 
 fn clock(facts: &CheckFacts) -> CheckResult {
-    let (begins, _) = require_active_root(facts)?;
-    Ok(if begins > facts.in_days(0) {
+    let begins = &require_active_root(facts)?.not_before;
+    Ok(if *begins > facts.in_days(0) {
         CheckVerdict::failed(format!("the root certificate is not valid before {begins}"))
     } else {
         CheckVerdict::passed()
@@ -260,7 +252,10 @@ fn interface_metric(
     metric: &str,
     interface: &str,
 ) -> Result<i64, CheckVerdict> {
-    Ok(facts.metric_with_labels(metric, |labels| labels["interface"] == interface)? as i64)
+    Ok(
+        facts.metric_with_labels(metric, |gauge| gauge.label("interface") == Some(interface))?
+            as i64,
+    )
 }
 
 fn server_renewal(facts: &CheckFacts) -> CheckResult {
@@ -299,18 +294,20 @@ fn cluster_ca(facts: &CheckFacts) -> CheckResult {
 /// Reports certificate and CA files in the agent's configuration that have expired or expire soon. The threshold is a
 /// fraction of the lifetime, because automatically renewed certificates are short-lived.
 fn files(facts: &CheckFacts) -> CheckResult {
-    let tls = &facts.response(SELF)?["DebugConfig"]["TLS"];
+    let tls = &facts.agent()?.debug_config.tls;
     // Map each path to the expiry time of the certificate in use. It can differ from the file, because servers store
     // renewed certificates and new CAs elsewhere.
     let mut paths = BTreeMap::new();
     for (listener, interface) in [
-        ("InternalRPC", "internal_rpc"),
-        ("HTTPS", "https"),
-        ("GRPC", "grpc"),
+        (&tls.internal_rpc, "internal_rpc"),
+        (&tls.https, "https"),
+        (&tls.grpc, "grpc"),
     ] {
-        for (name, metric) in [("CertFile", CERTIFICATE_EXPIRES), ("CAFile", CA_EXPIRES)] {
-            let in_use: &mut Option<i64> =
-                paths.entry(field_text(&tls[listener], name)).or_default();
+        for (path, metric) in [
+            (&listener.cert_file, CERTIFICATE_EXPIRES),
+            (&listener.ca_file, CA_EXPIRES),
+        ] {
+            let in_use: &mut Option<i64> = paths.entry(path.clone()).or_default();
             *in_use = in_use.or(interface_metric(facts, metric, interface).ok());
         }
     }
@@ -326,10 +323,13 @@ fn files(facts: &CheckFacts) -> CheckResult {
     let mut ending = Vec::new();
     for ((path, in_use), validity) in facts.test_all(tests)? {
         // Skip files that this process cannot read, because the agent may still be able to read them.
-        let Ok(validity) = validity else { continue };
-        let time = |name: &str| validity[name].as_i64().unwrap_or_default();
-        let begin = time("NotBefore");
-        let end = time("NotAfter");
+        let Ok(LocalTestOutput::Validity {
+            not_before: begin,
+            not_after: end,
+        }) = *validity
+        else {
+            continue;
+        };
         let left = in_use.map_or(end, |in_use| in_use.max(end)) - now;
         let time = rounded_duration(Duration::from_secs(left.unsigned_abs()));
         if left < 0 {
@@ -349,25 +349,24 @@ fn files(facts: &CheckFacts) -> CheckResult {
 /// Reports gateway certificates that have expired or expire soon. The threshold is a fraction of the lifetime, as for
 /// certificate files.
 fn gateways(facts: &CheckFacts) -> CheckResult {
-    let proxies = facts.rows(PROXIES)?.into_iter();
+    let proxies = facts.local_proxies()?.iter();
     let served = proxies.flat_map(|proxy| {
-        proxy["Certificates"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .map(move |one| (proxy, one))
+        proxy
+            .certificates
+            .iter()
+            .map(move |certificate| (proxy, certificate))
     });
     let now = facts.now.get();
     fail_if_marked(served.filter_map(|(proxy, certificate)| {
-        let begin = certificate["BeginsMillis"].as_u64()?;
-        let end = certificate["ExpiresMillis"].as_u64()?;
+        let begin = certificate.begins_millis;
+        let end = certificate.expires_millis;
         let notice = (end.saturating_sub(begin) / FILE_MIN_PART.unsigned_abs())
             .min((FILE_MIN_DAYS * SECONDS_PER_DAY).unsigned_abs() * 1_000);
-        let source = field_text(certificate, "Source");
+        let source = &certificate.source;
         let verb = if end < now { "expired" } else { "expires" };
         let text = format!(
             "the gateway {} serves the {source}, which {verb} {}",
-            field_text(proxy, "ID"),
+            proxy.id,
             rfc3339(UnixMillis(end))
         );
         let remedy = match source.strip_prefix("acme-certificate ") {
@@ -376,10 +375,7 @@ fn gateways(facts: &CheckFacts) -> CheckResult {
         };
         let problem = CheckProblem::new(text).with_remedy(remedy);
         let problem = if source.contains("File for ") {
-            problem.about(
-                "entry",
-                &format!("terminating-gateway/{}", field_text(proxy, "Service")),
-            )
+            problem.about("entry", &format!("terminating-gateway/{}", proxy.service))
         } else {
             problem.about("entry", &source.replacen(' ', "/", 1))
         };

@@ -1,13 +1,9 @@
 //! Diagnostic checks for the agent's DNS server.
 
-use serde_json::Value;
-
 use super::diagnostic_check::DiagnosticCheck;
-use super::facts::{AgentCheck, CheckFacts, CheckScope, SELF};
+use super::facts::{AgentCheck, CheckFacts, CheckScope};
 use super::local_test::LocalTest;
-use super::text::field_text;
 use super::verdict::{CheckResult, CheckVerdict, pass_if_empty};
-use crate::facts::OWN_TOKENS;
 
 /// Minimum number of failed queries that triggers a warning.
 const FAILURES_MIN: u64 = 10;
@@ -52,11 +48,13 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
 
 /// Returns the address of the agent's DNS server and the DNS name of the agent's node.
 fn local_dns_server(facts: &CheckFacts) -> Result<(String, String), CheckVerdict> {
-    let config = &facts.response(SELF)?["DebugConfig"];
-    let node = field_text(config, "NodeName");
-    let domain = field_text(config, "DNSDomain");
-    let listeners = config["DNSAddrs"].as_array().into_iter().flatten();
-    let mut datagrams = listeners.filter_map(|at| at.as_str()?.strip_prefix("udp://"));
+    let config = &facts.agent()?.debug_config;
+    let node = &config.node_name;
+    let domain = &config.dns_domain;
+    let mut datagrams = config
+        .dns_addresses
+        .iter()
+        .filter_map(|at| at.strip_prefix("udp://"));
     let server = datagrams.next();
     let server = server.ok_or_else(|| CheckVerdict::skipped("the agent has no DNS"))?;
     Ok((server.to_owned(), format!("{node}.node.{domain}")))
@@ -64,16 +62,16 @@ fn local_dns_server(facts: &CheckFacts) -> Result<(String, String), CheckVerdict
 
 fn answers(facts: &CheckFacts) -> CheckResult {
     let (server, name) = local_dns_server(facts)?;
-    let tokens = facts.rows(OWN_TOKENS).unwrap_or_default();
-    if let Some(token) = tokens.into_iter().find(|token| token["Use"] == "dns") {
-        if token["State"] == "gone" {
+    let tokens = facts.own_tokens().unwrap_or_default();
+    if let Some(token) = tokens.iter().find(|token| token.usage == "dns") {
+        if token.state == "gone" {
             return Err(CheckVerdict::skipped("its token does not exist"));
         }
-        if token["State"] == "insufficient" {
-            let node = field_text(&facts.response(SELF)?["Config"], "NodeName");
+        if token.state == "insufficient" {
+            let node = facts.node_name()?;
             let fault = "cannot read services or nodes, so every name gets NXDOMAIN: acl.tokens.dns is not set, or lacks rules";
             return Ok(CheckVerdict::Failed(vec![crate::own_tokens::problem(
-                token, &node, fault,
+                token, node, fault,
             )]));
         }
     }
@@ -92,9 +90,8 @@ fn answers(facts: &CheckFacts) -> CheckResult {
 }
 
 fn recursors(facts: &CheckFacts) -> CheckResult {
-    let recursors = facts.response(SELF)?["DebugConfig"]["DNSRecursors"].as_array();
-    let recursors = recursors.into_iter().flatten().filter_map(Value::as_str);
-    let tests = recursors.map(|at| (at, LocalTest::DnsServer(at.to_owned())));
+    let recursors = facts.agent()?.debug_config.dns_recursors.iter();
+    let tests = recursors.map(|at| (at, LocalTest::DnsServer(at.clone())));
     let results = facts.test_all(tests)?;
     if results.is_empty() {
         return Err(CheckVerdict::skipped("the agent has no recursors"));

@@ -2,17 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::Value;
+use weft_api::config_outline::{ConfigEntryOutline, IntentionSourceOutline};
 use weft_base::ShellCommand;
 use weft_catalog::intention::is_wildcard;
 use weft_config::definition::LABELS_MARK;
 
 use super::diagnostic_check::DiagnosticCheck;
-use super::facts::{AgentCheck, CHAIN, CheckFacts, ENTRIES};
+use super::facts::{AgentCheck, CheckFacts};
 use super::known_services::KnownServices;
 use super::services::changes::removals;
 use super::services::services_without_instances;
-use super::text::field_text;
 use super::verdict::{CheckResult, CheckVerdict, pass_if_no_problems};
 use crate::verdict::{CheckProblem, fail_if_marked};
 
@@ -55,27 +54,15 @@ pub(crate) const CLUSTER_CHECKS: &[AgentCheck] = &[
     },
 ];
 
-pub(crate) fn items<'a>(value: &'a Value, name: &str) -> impl Iterator<Item = &'a Value> {
-    value[name].as_array().into_iter().flatten()
-}
-
 /// Formats the identity of a config entry as `kind/name`.
-pub(crate) fn entry_name(entry: &Value) -> String {
-    format!(
-        "{}/{}",
-        field_text(entry, "Kind"),
-        field_text(entry, "Name")
-    )
-}
-
-fn is_absent(value: &Value, name: &str) -> bool {
-    matches!(field_text(value, name).as_str(), "" | "[]")
+pub(crate) fn entry_name(entry: &ConfigEntryOutline) -> String {
+    format!("{}/{}", entry.kind, entry.name)
 }
 
 fn intentions(facts: &CheckFacts) -> CheckResult {
     let known = KnownServices::read(facts)?;
-    let entries = facts.rows(ENTRIES)?.into_iter();
-    let entries = entries.filter(|entry| entry["Kind"] == "service-intentions");
+    let entries = facts.entries()?.iter();
+    let entries = entries.filter(|entry| entry.kind == "service-intentions");
     // Treat recently removed services as known, because a job is registered only while it runs.
     let removed = removals(facts).unwrap_or_default();
     let is_unknown = |name: &str| {
@@ -85,30 +72,31 @@ fn intentions(facts: &CheckFacts) -> CheckResult {
     };
     let mut unknown = Vec::new();
     for entry in entries {
-        let destination = field_text(entry, "Name");
+        let destination = &entry.name;
         // Skip sources from peers, because their services are not in the local catalog.
-        let sources = items(entry, "Sources").filter(|source| is_absent(source, "Peer"));
+        let sources = entry.sources.iter().filter(|source| source.peer.is_empty());
         // Intentions created from container labels outlive the containers, so that the service is already protected
         // when they restart. Check these intentions only while the destination is running.
-        let is_running = known.has_instances(&destination);
+        let is_running = known.has_instances(destination);
         // A label may name a job, which is registered only while it runs. Report an unknown source only if it looks
         // like a typo.
-        let is_misspelt = |source| known.most_similar(&field_text(source, "Name")).is_some();
+        let is_misspelt =
+            |source: &IntentionSourceOutline| known.most_similar(&source.name).is_some();
         let sources = sources.filter(|source| {
-            source["Description"] != LABELS_MARK || (is_running && is_misspelt(*source))
+            source.description != LABELS_MARK || (is_running && is_misspelt(source))
         });
         for source in sources {
-            let place = if source["Description"] == LABELS_MARK {
+            let place = if source.description == LABELS_MARK {
                 format!("the label weft.allow of {destination}")
             } else {
                 entry_name(entry)
             };
-            let source = field_text(source, "Name");
-            if let Some(missing) = [&destination, &source]
+            let source = &source.name;
+            if let Some(missing) = [destination, source]
                 .into_iter()
                 .find(|name| is_unknown(name))
             {
-                let names = [&source, &destination].map(|name| {
+                let names = [source, destination].map(|name| {
                     if is_unknown(name) {
                         known.with_correction(name)
                     } else {
@@ -135,43 +123,54 @@ fn intentions(facts: &CheckFacts) -> CheckResult {
 
 /// Returns the services that a router, splitter or resolver routes to. Targets in other datacenters or peers are
 /// omitted.
-pub(crate) fn targets(entry: &Value) -> BTreeSet<String> {
-    let is_here = |target: &&Value| {
-        let mut places = ["Datacenter", "Datacenters", "Peer"].into_iter();
-        places.all(|name| is_absent(target, name))
-    };
-    let destinations = items(entry, "Routes").map(|route| &route["Destination"]);
-    let failovers = entry["Failover"].as_object().into_iter().flatten();
-    let failovers = failovers.flat_map(|(_, failover)| {
-        let targets = items(failover, "Targets");
-        targets.chain([failover])
-    });
-    let all = destinations
-        .chain(items(entry, "Splits").filter(|split| split["Weight"].as_f64() != Some(0.0)))
-        .chain([&entry["Redirect"]])
-        .chain(failovers);
-    let names = all
-        .filter(is_here)
-        .map(|target| field_text(target, "Service"));
-    names.filter(|name| !name.is_empty()).collect()
+pub(crate) fn targets(entry: &ConfigEntryOutline) -> BTreeSet<&str> {
+    let routes = entry.routes.iter().map(|route| &route.destination.service);
+    let splits = entry
+        .splits
+        .iter()
+        .filter(|split| split.weight != Some(0.0))
+        .map(|split| &split.service);
+    let failovers = entry
+        .failover
+        .values()
+        .filter(|failover| failover.datacenters.is_empty())
+        .map(|failover| &failover.service);
+    let resolver_targets = entry
+        .failover
+        .values()
+        .flat_map(|failover| &failover.targets)
+        .chain(&entry.redirect)
+        .filter(|target| target.datacenter.is_empty() && target.peer.is_empty())
+        .map(|target| &target.service);
+    let names = routes
+        .chain(splits)
+        .chain(failovers)
+        .chain(resolver_targets);
+    names
+        .map(String::as_str)
+        .filter(|name| !name.is_empty())
+        .collect()
 }
 
 /// Returns the services that a gateway or route entry routes to, and the parent gateways of a route.
-pub(crate) fn gateway_targets(entry: &Value) -> impl Iterator<Item = String> {
-    let lists = items(entry, "Rules")
-        .chain(items(entry, "Listeners"))
-        .chain((entry["Kind"] == "tcp-route").then_some(entry));
+pub(crate) fn gateway_targets(entry: &ConfigEntryOutline) -> impl Iterator<Item = &str> {
+    let lists = entry.rules.iter().chain(&entry.listeners);
     lists
-        .flat_map(|list| items(list, "Services"))
-        .chain(items(entry, "Parents"))
-        .map(|target| field_text(target, "Name"))
+        .map(|list| &list.services)
+        .chain((entry.kind == "tcp-route").then_some(&entry.services))
+        .flatten()
+        .chain(&entry.parents)
+        .map(|target| target.name.as_str())
 }
 
 fn references(facts: &CheckFacts) -> CheckResult {
     let known = KnownServices::read(facts)?;
     let mut unknown = Vec::new();
-    for entry in facts.rows(ENTRIES)? {
-        for target in targets(entry).iter().filter(|name| !known.contains(name)) {
+    for entry in facts.entries()? {
+        for target in targets(entry)
+            .into_iter()
+            .filter(|name| !known.contains(name))
+        {
             let name = entry_name(entry);
             let problem = CheckProblem::new(format!(
                 "{name} sends requests to {}",
@@ -193,35 +192,35 @@ fn references(facts: &CheckFacts) -> CheckResult {
 fn subsets(facts: &CheckFacts) -> CheckResult {
     const KINDS: [&str; 3] = ["service-resolver", "service-router", "service-splitter"];
     let down = services_without_instances(facts);
-    let entries = facts.rows(ENTRIES)?.into_iter();
-    let entries = entries.filter(|entry| KINDS.iter().any(|kind| entry["Kind"] == *kind));
-    let names: BTreeSet<String> = entries.map(|entry| field_text(entry, "Name")).collect();
+    let entries = facts.entries()?.iter();
+    let entries = entries.filter(|entry| KINDS.contains(&entry.kind.as_str()));
+    let names: BTreeSet<&str> = entries.map(|entry| entry.name.as_str()).collect();
     let chains = names.iter().take(CHAINS_MAX);
     // Collect before using `?`, so that all missing responses are requested in the same round.
-    let chains: Vec<_> = chains
-        .map(|name| (name, facts.response(&format!("{CHAIN}{name}"))))
-        .collect();
+    let chains: Vec<_> = chains.map(|name| (name, facts.chain(name))).collect();
     let down = down?;
     let mut empty = Vec::new();
     for (name, chain) in chains {
-        let routes = items(chain?, "Routes");
+        let routes = chain?.routes.iter();
         for (route, share) in
-            routes.flat_map(|route| items(route, "Shares").map(move |share| (route, share)))
+            routes.flat_map(|route| route.shares.iter().map(move |share| (route, share)))
         {
-            let service = field_text(share, "Service");
-            let subset = field_text(share, "Subset");
-            let is_empty = |list: &str| items(share, list).next().is_none();
-            let is_lost = is_empty("Instances") && is_empty("Failover");
+            let service = &share.service;
+            let subset = &share.subset;
+            let is_lost = share.instances.is_empty() && share.failover.is_empty();
             if is_lost && !subset.is_empty() && !down.contains(service.as_str()) {
-                let percent = field_text(share, "Percent");
-                let matches = field_text(route, "Matches");
+                let percent = share
+                    .percent
+                    .map(|percent| percent.to_string())
+                    .unwrap_or_default();
+                let matches = &route.matches;
                 let problem = CheckProblem::new(format!(
                     "the subset {subset} of {service} has no instance, but gets {percent} % of the requests for {name} ({matches})"
                 ));
                 empty.push(
                     problem
                         .about("entry", &format!("service-resolver/{service}"))
-                        .suspecting("service", &service),
+                        .suspecting("service", service),
                 );
             }
         }
@@ -230,13 +229,18 @@ fn subsets(facts: &CheckFacts) -> CheckResult {
 }
 
 fn audit_mode(facts: &CheckFacts) -> CheckResult {
-    let entries = facts.rows(ENTRIES)?.into_iter();
-    let audited = entries.filter(|entry| entry["Meta"][MODE_KEY] == AUDIT_MODE);
+    let entries = facts.entries()?.iter();
+    let audited = entries.filter(|entry| {
+        entry
+            .meta
+            .get(MODE_KEY)
+            .is_some_and(|mode| mode == AUDIT_MODE)
+    });
     let audited = audited.map(|entry| {
-        let text = if entry["Kind"] == "mesh" {
+        let text = if entry.kind == "mesh" {
             "no intention is enforced: in audit mode, denials are only logged".to_owned()
         } else {
-            let name = field_text(entry, "Name");
+            let name = &entry.name;
             format!(
                 "the intentions of {name} are not enforced: in audit mode, denials are only logged"
             )
@@ -249,30 +253,33 @@ fn audit_mode(facts: &CheckFacts) -> CheckResult {
 /// Reports failed status conditions of gateways and routes. ACME certificates are covered by a separate check.
 fn status(facts: &CheckFacts) -> CheckResult {
     let entries = facts
-        .rows(ENTRIES)?
-        .into_iter()
-        .filter(|entry| entry["Kind"] != "acme-certificate");
+        .entries()?
+        .iter()
+        .filter(|entry| entry.kind != "acme-certificate");
     let conditions = entries.flat_map(|entry| {
-        items(&entry["Status"], "Conditions").map(move |condition| (entry, condition))
+        entry
+            .status
+            .conditions
+            .iter()
+            .map(move |condition| (entry, condition))
     });
     fail_if_marked(conditions.filter_map(|(entry, condition)| {
-        let fault = match (condition["Type"].as_str()?, condition["Status"].as_str()?) {
+        let fault = match (condition.condition_type.as_str(), condition.status.as_str()) {
             ("Accepted", "False") => "is not accepted",
             ("Bound", "False") => "is not bound to its gateway",
             ("ResolvedRefs", "False") => "has an invalid reference",
             ("Conflicted", "True") => "has a conflict",
             _ => return None,
         };
-        let kind = field_text(entry, "Kind");
-        let name = field_text(entry, "Name");
+        let kind = &entry.kind;
+        let name = &entry.name;
         let text = format!(
             "{kind} {name} {fault}: {} ({})",
-            field_text(condition, "Message"),
-            field_text(condition, "Reason")
+            condition.message, condition.reason
         );
         let remedy = ShellCommand::new("weft config read")
-            .spaced_flag("kind", &kind)
-            .spaced_flag("name", &name)
+            .spaced_flag("kind", kind)
+            .spaced_flag("name", name)
             .comment("correct the entry, then write it again");
         Some((
             true,

@@ -2,23 +2,32 @@
 //!
 //! Tracks which facts are still missing, and fetches them with a timeout.
 
+mod fetched_response;
+mod typed;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::future::join_all;
 use parking_lot::Mutex;
+use serde::Deserialize as _;
 use serde_json::Value;
+use weft_api::observation::ObservationCoverage;
 use weft_base::saturating_millis;
 use weft_proto::clock::{Clock, rfc3339};
 use weft_proto::ids::UnixMillis;
 use weft_proto::service_name::{ServiceName, WILDCARD};
 
+use self::fetched_response::FetchedResponse;
 use super::diagnostic_check::DiagnosticCheck;
 use super::local_test::{LocalTest, LocalTestResult};
 use super::namespaces;
+use super::paths::{
+    ANOMALIES, CHECK_CHANGES, CONFIRMED_READ, ENTRIES, FINDINGS, INSTANCES, KEYRING, MEMBERS,
+    MESH_PROXIES, OWN_FINDINGS, REFUSALS, SELF, SERVICE_CHANGES, TRAFFIC,
+};
 use super::source::FactSource;
-use super::text::field_text;
 use super::verdict::CheckVerdict;
 
 /// Maximum number of concurrent requests to the agent. A check may read thousands of policies, and the agent limits the
@@ -26,67 +35,6 @@ use super::verdict::CheckVerdict;
 const CONCURRENT_REQUESTS_MAX: usize = 64;
 /// Timeout of a request to the agent.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
-
-pub(crate) const SELF: &str = "/v1/agent/self";
-pub(crate) const MEMBERS: &str = "/v1/agent/members";
-pub(crate) const METRICS: &str = "/v1/agent/metrics";
-pub(crate) const HOST: &str = "/v1/agent/host";
-pub(crate) const CHECKS: &str = "/v1/agent/checks";
-pub(crate) const SERVICES: &str = "/v1/agent/services";
-pub(crate) const VIEWS: &str = "/v1/agent/views";
-pub(crate) const CONTAINERS: &str = "/v1/agent/containers";
-pub(crate) const PROXIES: &str = "/v1/agent/connect/proxies";
-pub(crate) const OWN_TOKENS: &str = "/v1/agent/own-tokens";
-pub(crate) const HISTORY: &str = "/v1/agent/history";
-/// Findings of the agent's self-checks. This endpoint needs neither a token nor a reachable server.
-pub(crate) const OWN_FINDINGS: &str = "/v1/agent/findings";
-/// Config entries of all kinds.
-pub(crate) const ENTRIES: &str = "/v1/config/";
-pub(crate) const LEADER: &str = "/v1/status/leader";
-pub(crate) const SERVERS: &str = "/v1/operator/autopilot/state";
-pub(crate) const UPGRADE: &str = "/v1/operator/upgrade";
-pub(crate) const KEYRING: &str = "/v1/operator/keyring";
-pub(crate) const ROOTS: &str = "/v1/connect/ca/roots";
-pub(crate) const CA_PROVIDER: &str = "/v1/operator/ca/provider";
-pub(crate) const AUTH_METHODS: &str = "/v1/acl/auth-methods";
-/// Path prefix for reading an auth method by name.
-pub(crate) const AUTH_METHOD: &str = "/v1/acl/auth-method/";
-pub(crate) const BINDING_RULES: &str = "/v1/acl/binding-rules";
-pub(crate) const POLICIES: &str = "/v1/acl/policies";
-/// Path prefix for reading a policy, including its rules, by ID.
-pub(crate) const POLICY: &str = "/v1/acl/policy/";
-pub(crate) const NAMESPACES: &str = "/v1/namespaces";
-/// A cheap consistent read that the leader must confirm. The node in the path does not exist.
-pub(crate) const CONFIRMED_READ: &str = "/v1/session/node/weft-check";
-/// Number of instances by service and status.
-pub(crate) const OVERVIEW: &str = "/v1/internal/ui/catalog-overview";
-/// Second read of the catalog overview, made after the instances were read. The `?later` suffix only makes the cache
-/// key unique.
-pub(crate) const LATER_OVERVIEW: &str = "/v1/internal/ui/catalog-overview?later";
-/// Second reads of the history and then the agent's health checks, made when an instance appears unhealthy.
-pub(crate) const LATER_HISTORY: &str = "/v1/agent/history?later";
-pub(crate) const LATER_CHECKS: &str = "/v1/agent/checks?later";
-pub(crate) const CRITICAL_CHECKS: &str = "/v1/health/state/critical";
-/// Recent status changes of health checks.
-pub(crate) const CHECK_CHANGES: &str = "/v1/internal/ui/changes";
-/// Recent registrations and deregistrations of instances. The query string only makes the cache key unique.
-pub(crate) const SERVICE_CHANGES: &str = "/v1/internal/ui/changes?kind=service";
-/// Path prefix for reading the instances and health checks of a service by name.
-pub(crate) const INSTANCES: &str = "/v1/health/service/";
-pub(crate) const SESSIONS: &str = "/v1/session/list";
-pub(crate) const ACL_TOKENS: &str = "/v1/acl/tokens";
-/// Path prefix for reading the routes of a service by name.
-pub(crate) const CHAIN: &str = "/v1/internal/ui/chain/";
-/// Mesh-wide traffic during the last minute.
-pub(crate) const TRAFFIC: &str = "/v1/internal/ui/traffic";
-/// Failed and refused requests in the whole mesh.
-pub(crate) const REFUSALS: &str = "/v1/internal/ui/refusals";
-/// Traffic anomalies compared with the preceding minutes.
-pub(crate) const ANOMALIES: &str = "/v1/internal/ui/anomalies";
-/// All proxies in the mesh.
-pub(crate) const MESH_PROXIES: &str = "/v1/internal/ui/proxies";
-/// Findings of all agents.
-pub(crate) const FINDINGS: &str = "/v1/internal/ui/diagnostics";
 
 /// Endpoints that collect a report from every agent.
 const REPORTS: [&str; 5] = [ANOMALIES, TRAFFIC, REFUSALS, MESH_PROXIES, FINDINGS];
@@ -169,7 +117,7 @@ const REQUESTS: &[FactRequest] = &[
 #[derive(Default)]
 pub(crate) struct CheckFacts {
     /// Responses by path, or error messages.
-    pub(crate) responses: BTreeMap<String, Result<Value, String>>,
+    pub(crate) responses: BTreeMap<String, Result<FetchedResponse, String>>,
     pub(crate) tests: BTreeMap<LocalTest, LocalTestResult>,
     pub(crate) now: UnixMillis,
     /// True if all facts that the other checks depend on were collected.
@@ -194,6 +142,8 @@ struct MissingFacts {
     tests: BTreeSet<LocalTest>,
     /// True if the most recently evaluated check requested a missing fact.
     needs_more_facts: bool,
+    /// The error, if the most recently evaluated check read a response that cannot be decoded.
+    decode_error: Option<String>,
 }
 
 impl CheckFacts {
@@ -208,7 +158,14 @@ impl CheckFacts {
     /// Evaluates a check. Returns `None` if the check needs facts that [`CheckFacts::fetch_missing`] must fetch first.
     pub(crate) fn evaluate(&self, check: &AgentCheck) -> Option<CheckVerdict> {
         self.missing.lock().needs_more_facts = false;
+        self.missing.lock().decode_error = None;
         let mut verdict = check.verdict(self);
+        // Some checks continue without an optional response. They must not pass if that response was malformed.
+        if let CheckVerdict::Passed(_) = verdict
+            && let Some(error) = self.missing.lock().decode_error.take()
+        {
+            verdict = CheckVerdict::Skipped(error);
+        }
         if let CheckVerdict::Warning(problems) | CheckVerdict::Failed(problems) = &mut verdict
             && self.machine_checks.contains(check.id)
             && let Ok(node) = self.node_name()
@@ -217,7 +174,7 @@ impl CheckFacts {
                 .iter_mut()
                 .filter(|problem| problem.subject.is_none())
             {
-                *problem = std::mem::take(problem).about("node", &node);
+                *problem = std::mem::take(problem).about("node", node);
             }
         }
         (!self.missing.lock().needs_more_facts).then_some(verdict)
@@ -242,7 +199,7 @@ impl CheckFacts {
                     Some(why) => Err(why),
                     None => request(source, &path, scope).await,
                 };
-                (path, response)
+                (path, response.map(FetchedResponse::from))
             }
         });
         let responses = futures::stream::iter(Vec::from_iter(responses));
@@ -273,11 +230,16 @@ impl CheckFacts {
         why.filter(|why| is_denied(why) || why.contains(UNRESOLVED))
     }
 
-    /// Returns the agent's response for `path`. If the response is unavailable, returns a "skipped" verdict as the
-    /// error.
-    pub(crate) fn response(&self, path: &str) -> Result<&Value, CheckVerdict> {
+    /// Checks that the agent has responded to `path`, without decoding the response. If the response is unavailable,
+    /// returns a "skipped" verdict as the error.
+    pub(crate) fn require_response(&self, path: &str) -> Result<(), CheckVerdict> {
+        self.response(path).map(|_| ())
+    }
+
+    /// Returns the agent's response for `path`, and schedules the request if it has not been sent yet.
+    fn response(&self, path: &str) -> Result<&FetchedResponse, CheckVerdict> {
         match self.responses.get(path) {
-            Some(Ok(answer)) => Ok(answer),
+            Some(Ok(response)) => Ok(response),
             Some(Err(why)) => Err(CheckVerdict::skipped(why)),
             None => {
                 let mut missing = self.missing.lock();
@@ -286,18 +248,6 @@ impl CheckFacts {
                 Err(CheckVerdict::skipped("not requested"))
             }
         }
-    }
-
-    pub(crate) fn node_name(&self) -> Result<String, CheckVerdict> {
-        Ok(field_text(&self.response(SELF)?["Config"], "NodeName"))
-    }
-
-    /// Returns the response for `path` as a list of array items or object values.
-    pub(crate) fn rows(&self, path: &str) -> Result<Vec<&Value>, CheckVerdict> {
-        Ok(match self.response(path)? {
-            Value::Object(rows) => rows.values().collect(),
-            rows => rows.as_array().into_iter().flatten().collect(),
-        })
     }
 
     /// Returns the result of a local test. Skips the check if the agent runs on another machine.
@@ -372,14 +322,7 @@ async fn request(source: &dyn FactSource, path: &str, scope: CheckScope) -> Resu
     // Poll until the reports are complete. The first request triggers the agents' reports, and most arrive within a
     // second.
     for round in 0..PENDING_REPEATED_MAX {
-        let lacks = |list: &str| {
-            answer["Nodes"][list]
-                .as_array()
-                .is_some_and(|nodes| !nodes.is_empty())
-        };
-        if !REPORTS.contains(&path)
-            || !(lacks("Pending") || (lacks("Missing") && round < REPORTS_REPEATED_MAX))
-        {
+        if !REPORTS.contains(&path) || !expects_more_reports(&answer, round) {
             break;
         }
         tokio::time::sleep(REPORTS_INTERVAL).await;
@@ -390,6 +333,13 @@ async fn request(source: &dyn FactSource, path: &str, scope: CheckScope) -> Resu
         return Err("the agent lists no members, which is treated as status 403".to_owned());
     }
     Ok(answer)
+}
+
+/// Returns `true` if the response lacks reports that may arrive before the next retry.
+fn expects_more_reports(response: &Value, round: usize) -> bool {
+    ObservationCoverage::deserialize(response).is_ok_and(|ObservationCoverage { nodes, .. }| {
+        !nodes.pending.is_empty() || (!nodes.missing.is_empty() && round < REPORTS_REPEATED_MAX)
+    })
 }
 
 /// Returns the scope of a request that is not listed in [`REQUESTS`].
@@ -421,7 +371,9 @@ async fn send(
     }
     match send_unchanged(source, path, &[query, &[("ns", WILDCARD)]].concat()).await {
         Ok(mut answer) => {
-            namespaces::use_keys(path, &mut answer);
+            if path == ENTRIES {
+                namespaces::qualify_entries(&mut answer);
+            }
             Ok(answer)
         }
         // Retry without the `ns` parameter, which older agents and servers reject.

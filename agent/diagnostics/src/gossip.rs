@@ -5,19 +5,18 @@ mod senders;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use serde_json::{Map, Value};
+use weft_api::keyring::KeyringPoolEntry;
+use weft_api::members::GossipMemberEntry;
 use weft_base::ShellCommand;
 use weft_proto::duration;
 use weft_proto::migration::AGENT_CHECK;
 
 use self::senders::{CLEAR_TEXT, OTHER_DATACENTER, UNKNOWN_KEY};
-use super::agent::is_loopback;
 use super::diagnostic_check::DiagnosticCheck;
-use super::facts::{AgentCheck, CheckFacts, KEYRING, MEMBERS, SELF};
-use super::servers::program_version;
-use super::text::{field_text, listed, rounded_duration};
+use super::facts::{AgentCheck, CheckFacts};
+use super::members::{is_loopback, probe_age, status_age};
+use super::text::{listed, rounded_duration};
 use super::verdict::{CheckResult, CheckVerdict, pass_if_empty};
-use crate::facts::UPGRADE;
 use crate::services::changes::CheckTimelines;
 use crate::verdict::{CheckProblem, pass_if_no_problems};
 
@@ -29,9 +28,6 @@ const HEALTH_SCORE_MAX: f64 = 2.0;
 /// Minimum number of failures or suspicions of a member that counts as flapping. Lower counts can be caused by
 /// restarts.
 const FLAPS_MIN: u32 = 4;
-/// Values of a member's `Status`.
-const ALIVE: u64 = 1;
-const FAILED: u64 = 4;
 /// Minimum number of consecutive failed state exchanges that triggers a warning.
 const FAILED_EXCHANGES_MIN: u64 = 5;
 /// Period within which an agent is expected to exchange state with a live member, even in a large cluster.
@@ -61,8 +57,7 @@ pub(crate) const CLUSTER_CHECKS: &[AgentCheck] = &[
         hint: "change node_name of one of the nodes; the older node keeps the name",
         evaluate: |facts| {
             members(facts, |member| {
-                let rivals = member["Why"]["Rivals"].as_array()?;
-                let rivals: Vec<&str> = rivals.iter().filter_map(Value::as_str).collect();
+                let rivals = &member.why.rivals;
                 (!rivals.is_empty()).then(|| format!("shares its name with {}", rivals.join(", ")))
             })
         },
@@ -159,22 +154,13 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
     },
 ];
 
-/// Parses a duration field from a member's `Why` details.
-pub(crate) fn member_duration(member: &Value, field: &str) -> Option<Duration> {
-    duration::parse(member["Why"][field].as_str()?).ok()
-}
-
 /// Warns about failed members. Gossip cannot distinguish a stopped agent from an unreachable agent, so the remedy
 /// covers both cases.
 fn failed(facts: &CheckFacts) -> CheckResult {
-    let failed = facts
-        .rows(MEMBERS)?
-        .into_iter()
-        .filter(|member| member["Status"] == FAILED);
+    let failed = facts.members()?.iter().filter(|member| member.has_failed());
     let problems = failed.map(|member| {
-        let name = field_text(member, "Name");
-        let time =
-            member_duration(member, "Since").map(|time| format!(" for {}", rounded_duration(time)));
+        let name = &member.name;
+        let time = status_age(member).map(|time| format!(" for {}", rounded_duration(time)));
         member_problem(
             member,
             &format!(
@@ -184,7 +170,7 @@ fn failed(facts: &CheckFacts) -> CheckResult {
         )
         .with_remedy(format!(
             "run weft check on {name}; if the machine is gone permanently, run {}",
-            ShellCommand::new("weft force-leave").arg(&name)
+            ShellCommand::new("weft force-leave").arg(name)
         ))
     });
     pass_if_no_problems(problems, CheckVerdict::Warning)
@@ -192,37 +178,40 @@ fn failed(facts: &CheckFacts) -> CheckResult {
 
 /// Describes the problem if a member is repeatedly suspected. A first suspicion is ignored, because within seconds the
 /// member either restarts or is reported by `gossip.failed`.
-fn suspicion(member: &Value) -> Option<String> {
-    let is_repeated = member["Why"]["Refutations"].as_u64()? >= u64::from(FLAPS_MIN);
-    (member["Status"] == ALIVE && member["Why"]["Suspected"] == true && is_repeated)
+fn suspicion(member: &GossipMemberEntry) -> Option<String> {
+    let is_repeated = member.why.refutations >= u64::from(FLAPS_MIN);
+    (member.is_alive() && member.why.suspected && is_repeated)
         .then(|| "is again suspected of having failed".to_owned())
 }
 
 /// Describes the problem if a member does not respond to this agent's probes although other members can reach it.
 /// Probes from before the member's last restart are ignored.
-fn unanswered_probe(member: &Value) -> Option<String> {
-    let is_current = member_duration(member, "ProbedAgo") < member_duration(member, "Since");
-    let is_reachable = member["Status"] == ALIVE && member["Why"]["Suspected"] != true;
+fn unanswered_probe(member: &GossipMemberEntry) -> Option<String> {
+    let is_current = probe_age(member) < status_age(member);
+    let is_reachable = member.is_alive() && !member.why.suspected;
     // Ignore a single missed probe. A short pause can cause it, and in a large pool the next probe may be half an hour
     // later. Agents of version 0.1 lack this field, so a single miss is still reported for them.
-    let is_repeated = member["Why"]["MissedProbes"] != 1;
-    (is_reachable && is_current && is_repeated && member["Why"]["Answered"] == false)
+    let is_repeated = member.why.missed_probes != Some(1);
+    (is_reachable && is_current && is_repeated && member.why.answered == Some(false))
         .then(|| "does not respond to probes".to_owned())
 }
 
-fn member_problem(member: &Value, text: &str) -> CheckProblem {
-    let name = field_text(member, "Name");
-    let address = field_text(member, "Addr");
+fn member_problem(member: &GossipMemberEntry, text: &str) -> CheckProblem {
+    let name = &member.name;
+    let address = &member.addr;
     CheckProblem::new(format!("{name} ({address}) {text}"))
-        .about("node", &name)
-        .suspecting("node", &name)
+        .about("node", name)
+        .suspecting("node", name)
 }
 
 /// Warns about each member for which `problem` returns a description.
-fn members(facts: &CheckFacts, problem: impl Fn(&Value) -> Option<String>) -> CheckResult {
+fn members(
+    facts: &CheckFacts,
+    problem: impl Fn(&GossipMemberEntry) -> Option<String>,
+) -> CheckResult {
     let found = facts
-        .rows(MEMBERS)?
-        .into_iter()
+        .members()?
+        .iter()
         .filter_map(|member| Some(member_problem(member, &problem(member)?)));
     pass_if_no_problems(found, CheckVerdict::Warning)
 }
@@ -243,20 +232,20 @@ pub fn clock_finding(node: &str, detail: String) -> weft_proto::v1::ObservedFind
 }
 
 fn clocks(facts: &CheckFacts) -> CheckResult {
-    let skewed = facts.rows(MEMBERS)?.into_iter().filter_map(|member| {
-        let ahead = member["Why"]["ClockAhead"].as_str()?;
+    let skewed = facts.members()?.iter().filter_map(|member| {
+        let ahead = member.why.clock_ahead.as_deref()?;
         let size = duration::parse(ahead.trim_start_matches('-')).ok()?;
         let side = if ahead.starts_with('-') {
             "behind"
         } else {
             "ahead"
         };
-        let name = field_text(member, "Name");
+        let name = &member.name;
         let problem = CheckProblem::new(format!(
             "the clock of {name} is {} {side}",
             duration::format(size)
         ))
-        .about("node", &name);
+        .about("node", name);
         (size > SKEW_MAX).then(|| {
             problem.with_remedy(
                 ShellCommand::new("timedatectl set-ntp true").comment(format_args!("on {name}")),
@@ -268,21 +257,20 @@ fn clocks(facts: &CheckFacts) -> CheckResult {
 
 /// Returns the gossip keyrings. Skips the check if gossip is unencrypted, because the request would fail and be logged
 /// as an error.
-fn keyrings(facts: &CheckFacts) -> Result<Vec<&Value>, CheckVerdict> {
-    if facts.response(SELF)?["Stats"]["serf_lan"]["encrypted"] == "false" {
+fn keyrings(facts: &CheckFacts) -> Result<&[KeyringPoolEntry], CheckVerdict> {
+    if facts.agent()?.stat("serf_lan", "encrypted") == Some("false") {
         Err(CheckVerdict::skipped("gossip is not encrypted"))
     } else {
-        facts.rows(KEYRING)
+        facts.keyrings()
     }
 }
 
 fn keys(facts: &CheckFacts) -> CheckResult {
     let rings = keyrings(facts)?;
     let lacking = rings.iter().flat_map(|ring| {
-        let nodes = ring["NumNodes"].as_u64().unwrap_or_default();
-        let keys = ring["Keys"].as_object().into_iter().flatten();
-        keys.filter_map(move |(key, count)| {
-            let lacking = nodes.saturating_sub(count.as_u64()?);
+        let nodes = ring.num_nodes;
+        ring.keys.iter().filter_map(move |(key, count)| {
+            let lacking = nodes.saturating_sub(*count);
             // Show only a prefix of the key, which identifies it without revealing the secret.
             let begin: String = key.chars().take(4).collect();
             (lacking > 0).then(|| {
@@ -299,15 +287,15 @@ fn cpu_starvation(facts: &CheckFacts) -> CheckResult {
         let problem = CheckProblem::new(format!(
             "the agent's gossip health score is {score} (0 is healthy, 8 is the worst)"
         ));
-        CheckVerdict::Warning(vec![problem.suspecting("node", &facts.node_name()?)])
+        CheckVerdict::Warning(vec![problem.suspecting("node", facts.node_name()?)])
     } else {
         CheckVerdict::passed()
     })
 }
 
 fn old_keys(facts: &CheckFacts) -> CheckResult {
-    let rings = keyrings(facts)?.into_iter();
-    let keys = rings.map(|ring| ring["Keys"].as_object().map_or(0, Map::len));
+    let rings = keyrings(facts)?.iter();
+    let keys = rings.map(|ring| ring.keys.len());
     Ok(match keys.max().unwrap_or_default() {
         0 => return Err(CheckVerdict::skipped("gossip is not encrypted")),
         1 => CheckVerdict::passed(),
@@ -318,18 +306,15 @@ fn old_keys(facts: &CheckFacts) -> CheckResult {
 }
 
 fn protections(facts: &CheckFacts) -> CheckResult {
-    let members = facts.response(UPGRADE)?["Members"]
-        .as_array()
-        .into_iter()
-        .flatten();
-    let ignoring = members.filter(|member| member["IgnoresProtections"] == true);
+    let members = facts.upgrade_status()?.members.iter();
+    let ignoring = members.filter(|member| member.ignores_protections);
     let problems = ignoring.map(|member| {
-        let node = field_text(member, "Node");
+        let node = &member.node;
         CheckProblem::new(format!(
             "the agent on {node} is too old to enforce an authorizer, rate limit or redirect of \
              its proxies"
         ))
-        .about("node", &node)
+        .about("node", node)
     });
     pass_if_no_problems(problems, CheckVerdict::Failed)
 }
@@ -337,19 +322,21 @@ fn protections(facts: &CheckFacts) -> CheckResult {
 /// Warns about client agents that run a different version than the servers. Version differences between servers are
 /// covered by a separate check.
 fn versions(facts: &CheckFacts) -> CheckResult {
-    let members = facts.rows(MEMBERS)?.into_iter();
-    let alive = members.filter(|member| member["Status"] == ALIVE);
-    let (servers, clients): (Vec<&Value>, Vec<&Value>) =
-        alive.partition(|member| member["Tags"]["role"] == "consul");
-    let current: BTreeSet<&str> = servers.into_iter().filter_map(program_version).collect();
+    let members = facts.members()?.iter();
+    let alive = members.filter(|member| member.is_alive());
+    let (servers, clients): (Vec<_>, Vec<_>) = alive.partition(|member| member.is_server());
+    let current: BTreeSet<&str> = servers
+        .into_iter()
+        .filter_map(GossipMemberEntry::weft_version)
+        .collect();
     if current.is_empty() {
         return Err(CheckVerdict::skipped("no server is alive"));
     }
-    let mut others: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    let mut others: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for client in clients {
-        if let Some(version) = program_version(client).filter(|own| !current.contains(own)) {
+        if let Some(version) = client.weft_version().filter(|own| !current.contains(own)) {
             let names = others.entry(version).or_default();
-            names.push(field_text(client, "Name"));
+            names.push(&client.name);
         }
     }
     let current = current.into_iter().collect::<Vec<_>>().join(" and ");
@@ -365,21 +352,20 @@ fn versions(facts: &CheckFacts) -> CheckResult {
 /// Warns about members that advertise a loopback address. Skipped if all members use loopback, as in a single-machine
 /// cluster.
 fn addresses(facts: &CheckFacts) -> CheckResult {
-    let members = facts.rows(MEMBERS)?.into_iter();
-    let alive = members.filter(|member| member["Status"] == ALIVE);
-    let (hidden, reachable): (Vec<&Value>, Vec<&Value>) =
-        alive.partition(|member| is_loopback(member, "Addr"));
+    let members = facts.members()?.iter();
+    let alive = members.filter(|member| member.is_alive());
+    let (hidden, reachable): (Vec<_>, Vec<_>) = alive.partition(|member| is_loopback(&member.addr));
     if reachable.is_empty() {
         return Err(CheckVerdict::skipped("the cluster is on one machine"));
     }
     let hidden = hidden.into_iter().map(|member| {
-        let name = field_text(member, "Name");
-        let address = field_text(member, "Addr");
+        let name = &member.name;
+        let address = &member.addr;
         CheckProblem::new(format!(
             "{name} advertises {address}, which other machines cannot reach"
         ))
         .with_remedy(format!("set advertise_addr on {name}"))
-        .about("node", &name)
+        .about("node", name)
     });
     pass_if_no_problems(hidden, CheckVerdict::Warning)
 }
@@ -390,7 +376,7 @@ fn flapping(facts: &CheckFacts) -> CheckResult {
     let timelines = CheckTimelines::read(facts)?;
     let members = timelines
         .flapping(facts)
-        .filter(|one| one.check.id == AGENT_CHECK && one.recoveries >= FLAPS_MIN);
+        .filter(|one| one.check.check_id == AGENT_CHECK && one.recoveries >= FLAPS_MIN);
     let problems = members.map(|one| {
         CheckProblem::new(format!("the node {} {}", one.owner, one.describe()))
             .about("node", one.owner)
@@ -401,7 +387,7 @@ fn flapping(facts: &CheckFacts) -> CheckResult {
 
 fn tcp(facts: &CheckFacts) -> CheckResult {
     let failures = facts.events("weft_gossip_sync_failures_total");
-    let members = facts.rows(MEMBERS);
+    let members = facts.members();
     let failures = failures?;
     let members = members?;
     let successes = facts
@@ -411,9 +397,7 @@ fn tcp(facts: &CheckFacts) -> CheckResult {
     // Require another live member, because attempts to reach failed members also count as failed exchanges.
     let has_peers = members
         .iter()
-        .filter(|member| {
-            member["Status"] == ALIVE && member_duration(member, "Since") > Some(EXCHANGE_TIME)
-        })
+        .filter(|member| member.is_alive() && status_age(member) > Some(EXCHANGE_TIME))
         .count()
         > 1;
     failures.only_if(|failures| {
@@ -423,6 +407,6 @@ fn tcp(facts: &CheckFacts) -> CheckResult {
         "the agent's last {failed} gossip state exchanges over TCP failed"
     ));
     Ok(CheckVerdict::Warning(vec![
-        problem.suspecting("node", &facts.node_name()?),
+        problem.suspecting("node", facts.node_name()?),
     ]))
 }

@@ -4,10 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use weft_proto::service_name::ServiceName;
 
-use super::facts::{CheckFacts, ENTRIES, OVERVIEW};
+use super::facts::CheckFacts;
 use super::services::SIDECAR_SUFFIX;
-use super::services::changes::{MISSING_TIME, removals};
-use super::text::field_text;
+use super::services::changes::{MISSING_TIME, change_age, removals};
 use super::verdict::CheckVerdict;
 
 /// Kinds of config entries that define a service name even if the service has no instances.
@@ -30,28 +29,22 @@ impl KnownServices {
     /// Collects the known service names. The catalog overview lists all services, including services that the token may
     /// not read.
     pub(crate) fn read(facts: &CheckFacts) -> Result<Self, CheckVerdict> {
-        let overview = facts.response(OVERVIEW);
-        let entries = facts.rows(ENTRIES);
+        let overview = facts.overview();
+        let entries = facts.entries();
         let removed = removals(facts).unwrap_or_default().into_values();
-        let removed = removed.filter(|removal| removal.age(facts) < MISSING_TIME);
-        let services = overview?["Services"].as_array().into_iter().flatten();
-        let entries = entries?.into_iter();
-        let entries =
-            entries.filter(|entry| NAMING_KINDS.iter().any(|kind| entry["Kind"] == *kind));
-        let services = services
-            .map(|row| field_text(row, "Name"))
-            .flat_map(with_owner);
-        let with_instances = services
-            .clone()
-            .map(|name| name.to_ascii_lowercase())
-            .collect();
+        let removed = removed.filter(|removal| change_age(facts, removal) < MISSING_TIME);
+        let services = overview?.services.iter();
+        let entries = entries?.iter();
+        let entries = entries.filter(|entry| NAMING_KINDS.contains(&entry.kind.as_str()));
+        let services = services.flat_map(|service| with_owner(&service.name));
+        let with_instances = services.clone().map(str::to_ascii_lowercase).collect();
         let names = services
-            .chain(entries.map(|row| field_text(row, "Name")))
-            .chain(removed.flat_map(|removal| with_owner(removal.name)));
+            .chain(entries.map(|entry| entry.name.as_str()))
+            .chain(removed.flat_map(|removal| with_owner(&removal.name)));
         Ok(Self {
             with_instances,
             names: names
-                .map(|name| (name.to_ascii_lowercase(), name))
+                .map(|name| (name.to_ascii_lowercase(), name.to_owned()))
                 .collect(),
         })
     }
@@ -98,6 +91,6 @@ impl KnownServices {
 
 /// Returns `name` both without and with its sidecar suffix. A sidecar implies that its service exists, because a
 /// program without a port registers only the sidecar.
-fn with_owner(name: String) -> [String; 2] {
-    [name.trim_end_matches(SIDECAR_SUFFIX).to_owned(), name]
+fn with_owner(name: &str) -> [&str; 2] {
+    [name.trim_end_matches(SIDECAR_SUFFIX), name]
 }

@@ -8,7 +8,6 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
-use serde_json::{Value, json};
 use tokio::net::{TcpStream, UdpSocket};
 use weft_identity::CertificateFields;
 
@@ -18,9 +17,20 @@ const TEST_TIMEOUT: Duration = Duration::from_secs(3);
 const DNS_MAX_BYTES: usize = 4_096;
 
 /// The value produced by a test, or an error message.
-pub(crate) type LocalTestResult = Result<Value, String>;
+pub(crate) type LocalTestResult = Result<LocalTestOutput, String>;
 
-/// A test that runs on the agent's host. The result is JSON null unless the variant documents a different value.
+/// The value produced by a successful test.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LocalTestOutput {
+    /// The test produces no value, or found no file.
+    Empty,
+    /// The modification time of a file, as Unix time.
+    ModifiedAt { millis: u64 },
+    /// The validity period of a certificate, as Unix time in seconds.
+    Validity { not_before: i64, not_after: i64 },
+}
+
+/// A test that runs on the agent's host. The output is empty unless the variant documents a different value.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum LocalTest {
     /// Tests that a TCP connection to this address succeeds.
@@ -33,10 +43,9 @@ pub(crate) enum LocalTest {
     Resolve(String),
     /// Tests that the DNS server at this address responds, with any response code.
     DnsServer(String),
-    /// Returns the modification time of the newest file with this suffix as Unix time in milliseconds, or null if there
-    /// is no such file.
+    /// Returns the modification time of the newest file with this suffix, if there is such a file.
     NewestFile { directory: String, suffix: String },
-    /// Returns `NotBefore` and `NotAfter` of the first certificate in a PEM file, as Unix time in seconds.
+    /// Returns the validity period of the first certificate in a PEM file.
     Certificate(String),
 }
 
@@ -56,7 +65,9 @@ impl LocalTest {
                 Self::Connect(address) | Self::ConnectServer(address) => connect(address).await,
                 Self::DnsQuery { server, name } => find_by_dns(server, name).await,
                 Self::Resolve(name) => resolve(name).await,
-                Self::DnsServer(server) => query_dns(server, ".", "A").await.map(|_| Value::Null),
+                Self::DnsServer(server) => query_dns(server, ".", "A")
+                    .await
+                    .map(|_| LocalTestOutput::Empty),
                 Self::NewestFile { directory, suffix } => newest_file(directory, suffix).await,
                 Self::Certificate(file) => certificate_validity(file).await,
             }
@@ -69,20 +80,20 @@ impl LocalTest {
 async fn connect(address: &str) -> LocalTestResult {
     let connected = TcpStream::connect(address).await;
     connected
-        .map(|_| Value::Null)
+        .map(|_| LocalTestOutput::Empty)
         .map_err(|error| error.to_string())
 }
 
 async fn resolve(name: &str) -> LocalTestResult {
     let found = tokio::net::lookup_host((name, 0)).await;
     found
-        .map(|_| Value::Null)
+        .map(|_| LocalTestOutput::Empty)
         .map_err(|error| error.to_string())
 }
 
 async fn find_by_dns(server: &str, name: &str) -> LocalTestResult {
     match query_dns(server, name, "A").await?.code {
-        ResponseCode::NoError => Ok(Value::Null),
+        ResponseCode::NoError => Ok(LocalTestOutput::Empty),
         code => Err(format!("{server} answers {code}")),
     }
 }
@@ -145,7 +156,9 @@ async fn newest_file(directory: &str, suffix: &str) -> LocalTestResult {
     }
     let age = newest.map(|changed| changed.duration_since(UNIX_EPOCH).unwrap_or_default());
     let millis = age.and_then(|age| u64::try_from(age.as_millis()).ok());
-    Ok(json!(millis))
+    Ok(millis.map_or(LocalTestOutput::Empty, |millis| {
+        LocalTestOutput::ModifiedAt { millis }
+    }))
 }
 
 async fn certificate_validity(file: &str) -> LocalTestResult {
@@ -153,5 +166,8 @@ async fn certificate_validity(file: &str) -> LocalTestResult {
     let pem = pem.map_err(|error| format!("cannot read {file}: {error}"))?;
     let fields = CertificateFields::read_pem(&pem);
     let fields = fields.ok_or_else(|| format!("{file} has no certificate"))?;
-    Ok(json!({"NotBefore": fields.not_before, "NotAfter": fields.not_after}))
+    Ok(LocalTestOutput::Validity {
+        not_before: fields.not_before,
+        not_after: fields.not_after,
+    })
 }

@@ -3,13 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use serde_json::Value;
+use weft_api::sessions::SessionEntry;
 use weft_base::ShellCommand;
 use weft_proto::duration;
 
 use super::diagnostic_check::DiagnosticCheck;
-use super::facts::{AgentCheck, CRITICAL_CHECKS, CheckFacts, SESSIONS};
-use super::text::field_text;
+use super::facts::{AgentCheck, CheckFacts};
 use super::verdict::{CheckProblem, CheckResult, CheckVerdict, pass_if_no_problems};
 
 /// ID of the node health check that the leader updates when a member fails.
@@ -33,28 +32,29 @@ pub(crate) const CLUSTER_CHECKS: &[AgentCheck] = &[
 ];
 
 /// Returns all sessions, each with a flag that is true if the session's node has failed.
-fn sessions(facts: &CheckFacts) -> Result<Vec<(&Value, bool)>, CheckVerdict> {
-    let sessions = facts.rows(SESSIONS);
-    let checks = facts.rows(CRITICAL_CHECKS);
-    let failed = checks?.into_iter();
-    let failed = failed.filter(|check| check["CheckID"] == MEMBER_CHECK);
-    let failed: BTreeSet<String> = failed.map(|check| field_text(check, "Node")).collect();
-    let sessions = sessions?.into_iter().map(|session| {
-        let has_failed = failed.contains(&field_text(session, "Node"));
-        (session, has_failed)
-    });
+fn sessions(facts: &CheckFacts) -> Result<Vec<(&SessionEntry, bool)>, CheckVerdict> {
+    let sessions = facts.sessions();
+    let failed_nodes: BTreeSet<&str> = facts
+        .critical_checks()?
+        .iter()
+        .filter(|check| check.check_id == MEMBER_CHECK)
+        .map(|check| check.node.as_str())
+        .collect();
+    let sessions = sessions?
+        .iter()
+        .map(|session| (session, failed_nodes.contains(session.node.as_str())));
     Ok(sessions.collect())
 }
 
 /// Returns the session's TTL, or zero if it has no TTL.
-fn ttl(session: &Value) -> Duration {
-    duration::parse(&field_text(session, "TTL")).unwrap_or_default()
+fn ttl(session: &SessionEntry) -> Duration {
+    duration::parse(&session.ttl).unwrap_or_default()
 }
 
-fn describe_session(session: &Value) -> String {
-    let id = field_text(session, "ID");
-    match field_text(session, "Name") {
-        none if none.is_empty() => format!("the session {id}"),
+fn describe_session(session: &SessionEntry) -> String {
+    let id = &session.id;
+    match session.name.as_str() {
+        "" => format!("the session {id}"),
         name => format!("the session {id} ({name})"),
     }
 }
@@ -70,25 +70,30 @@ fn failed_nodes(facts: &CheckFacts) -> CheckResult {
         });
     let left = left.map(|(session, _)| {
         let subject = describe_session(session);
-        let node = field_text(session, "Node");
+        let node = &session.node;
         CheckProblem::new(format!(
             "{subject} of the failed node {node} still holds its locks"
         ))
         .with_remedy(format!(
             "make sure that the program has stopped, then run {}",
-            ShellCommand::new("weft session destroy").arg(field_text(session, "ID"))
+            ShellCommand::new("weft session destroy").arg(&session.id)
         ))
-        .about("node", &node)
-        .suspecting("node", &node)
+        .about("node", node)
+        .suspecting("node", node)
     });
     pass_if_no_problems(left, CheckVerdict::Warning)
 }
 
 fn non_expiring(facts: &CheckFacts) -> CheckResult {
-    let has_checks = |session: &Value| {
-        let lists = ["NodeChecks", "ServiceChecks"].into_iter();
-        let mut lists = lists.filter_map(|name| session[name].as_array());
-        lists.any(|checks| !checks.is_empty())
+    let has_checks = |session: &SessionEntry| {
+        session
+            .node_checks
+            .as_ref()
+            .is_some_and(|checks| !checks.is_empty())
+            || session
+                .service_checks
+                .as_ref()
+                .is_some_and(|checks| !checks.is_empty())
     };
     let non_expiring = sessions(facts)?
         .into_iter()
@@ -97,15 +102,15 @@ fn non_expiring(facts: &CheckFacts) -> CheckResult {
         });
     let non_expiring = non_expiring.map(|(session, _)| {
         let subject = describe_session(session);
-        let node = field_text(session, "Node");
+        let node = &session.node;
         CheckProblem::new(format!(
             "{subject} of {node} has no TTL and no checks, so it never expires"
         ))
         .with_remedy(format!(
             "create sessions with a TTL; to release the locks of this session, run {}",
-            ShellCommand::new("weft session destroy").arg(field_text(session, "ID"))
+            ShellCommand::new("weft session destroy").arg(&session.id)
         ))
-        .about("node", &node)
+        .about("node", node)
     });
     pass_if_no_problems(non_expiring, CheckVerdict::Warning)
 }

@@ -3,19 +3,18 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use serde_json::Value;
+use weft_api::catalog::ProxyDestinationEntry;
+use weft_api::proxies::{AgentProxyEntry, ProxyProblemEntry, ProxyUpstreamEntry};
 use weft_base::ShellCommand;
 use weft_proto::service_name::ServiceName;
 
 use super::diagnostic_check::DiagnosticCheck;
-use super::facts::{AgentCheck, CheckFacts, ENTRIES, PROXIES, SELF, SERVICES};
+use super::facts::{AgentCheck, CheckFacts};
 use super::known_services::KnownServices;
 use super::local_test::LocalTest;
 use super::settings_without_effect::entries_by_problem;
-use super::text::field_text;
 use super::verdict::{CheckResult, CheckVerdict};
 use crate::agent::{inactive_instances, later_starting_instances};
-use crate::entries::items;
 use crate::metrics::RecentEvents;
 use crate::services::is_being_deployed;
 use crate::verdict::{CheckProblem, fail_if_marked, pass_if_no_problems};
@@ -45,8 +44,8 @@ pub(crate) const COMMAND_CHECKS: &[AgentCheck] = &[DiagnosticCheck {
     hint: "check again in a second; weft monitor shows settings that a proxy does not support",
     evaluate: |facts| {
         for_each_proxy(facts, CheckVerdict::Warning, |proxy| {
-            let wanted = proxy["Index"].as_u64()?;
-            let applied = proxy["AppliedIndex"].as_u64()?;
+            let wanted = proxy.index;
+            let applied = proxy.applied_index?;
             Some(if applied < wanted {
                 format!("uses configuration {applied}, but the newest is {wanted}")
             } else {
@@ -95,7 +94,7 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
             let now = facts.in_days(0);
             for_each_proxy(facts, CheckVerdict::Failed, |proxy| {
                 // Mesh gateways do not need a leaf certificate.
-                let ends = proxy["LeafExpires"].as_str()?;
+                let ends = proxy.leaf_expires.as_deref()?;
                 Some(match ends {
                     "" => "has no certificate".to_owned(),
                     ends if ends < now.as_str() => format!("has a certificate that expired {ends}"),
@@ -111,9 +110,8 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
         evaluate: |facts| {
             for_each_proxy(facts, CheckVerdict::Failed, |proxy| {
                 // A container without a port has no callers, so it does not need intentions.
-                let has_no_callers = proxy["Listen"] == ""
-                    && proxy["Problems"].as_array().is_some_and(Vec::is_empty);
-                let is_known = proxy["IntentionsKnown"] != false || has_no_callers;
+                let has_no_callers = proxy.listen.is_empty() && proxy.problems.is_empty();
+                let is_known = proxy.intentions_known != Some(false) || has_no_callers;
                 Some(if is_known {
                     String::new()
                 } else {
@@ -177,9 +175,11 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
 ];
 
 /// Returns the proxies that this agent runs, or skips the check if there are no such proxies.
-fn local_proxies(facts: &CheckFacts) -> Result<Vec<&Value>, CheckVerdict> {
-    let mut proxies = facts.rows(PROXIES)?;
-    proxies.retain(|proxy| field_text(proxy, "CarriedBy").is_empty());
+fn builtin_proxies(facts: &CheckFacts) -> Result<Vec<&AgentProxyEntry>, CheckVerdict> {
+    let proxies = facts.local_proxies()?.iter();
+    let proxies: Vec<_> = proxies
+        .filter(|proxy| proxy.carried_by.is_empty())
+        .collect();
     if proxies.is_empty() {
         Err(CheckVerdict::skipped("the agent runs no proxy"))
     } else {
@@ -187,9 +187,8 @@ fn local_proxies(facts: &CheckFacts) -> Result<Vec<&Value>, CheckVerdict> {
     }
 }
 
-fn proxy_problem(proxy: &Value, text: &str) -> CheckProblem {
-    CheckProblem::new(format!("{} {text}", field_text(proxy, "ID")))
-        .about("service", &field_text(proxy, "Service"))
+fn proxy_problem(proxy: &AgentProxyEntry, text: &str) -> CheckProblem {
+    CheckProblem::new(format!("{} {text}", proxy.id)).about("service", &proxy.service)
 }
 
 /// Calls `problem` for each proxy that this agent runs and reports the returned descriptions. An empty string or `None`
@@ -197,12 +196,12 @@ fn proxy_problem(proxy: &Value, text: &str) -> CheckProblem {
 fn for_each_proxy(
     facts: &CheckFacts,
     otherwise: fn(Vec<CheckProblem>) -> CheckVerdict,
-    problem: impl Fn(&Value) -> Option<String>,
+    problem: impl Fn(&AgentProxyEntry) -> Option<String>,
 ) -> CheckResult {
     let node = facts.node_name()?;
-    let found = local_proxies(facts)?.into_iter().filter_map(|proxy| {
+    let found = builtin_proxies(facts)?.into_iter().filter_map(|proxy| {
         let text = problem(proxy).filter(|text| !text.is_empty())?;
-        Some(proxy_problem(proxy, &text).suspecting("node", &node))
+        Some(proxy_problem(proxy, &text).suspecting("node", node))
     });
     pass_if_no_problems(found, otherwise)
 }
@@ -211,11 +210,11 @@ fn for_each_proxy(
 /// scans, are ignored. Gateways are covered by separate checks.
 fn rejected_client_certificates(facts: &CheckFacts) -> CheckResult {
     let refused = facts.events("weft_proxy_handshakes_refused_total");
-    let proxies = local_proxies(facts);
+    let proxies = builtin_proxies(facts);
     let sidecars = proxies?
         .into_iter()
-        .filter(|proxy| proxy["GatewayAddresses"].is_null());
-    let services: BTreeSet<_> = sidecars.map(|proxy| field_text(proxy, "Service")).collect();
+        .filter(|proxy| proxy.gateway_addresses.is_empty());
+    let services: BTreeSet<_> = sidecars.map(|proxy| proxy.service.as_str()).collect();
     let refused = refused?
         .with("destination", |service| services.contains(service))
         .with("reason", |reason| reason.starts_with("identity."));
@@ -250,20 +249,23 @@ fn restarts(facts: &CheckFacts) -> CheckResult {
 
 fn replaced(facts: &CheckFacts) -> CheckResult {
     let failures = facts.events("weft_proxy_process_not_replaced_total");
-    let proxies = facts.rows(PROXIES);
-    let Some(process) = proxies?.into_iter().find_map(|proxy| proxy.get("Process")) else {
+    let proxies = facts.local_proxies();
+    let Some(process) = proxies?.iter().find_map(|proxy| proxy.process.as_ref()) else {
         return Ok(CheckVerdict::passed());
     };
-    let version = field_text(process, "Version");
-    if let Some(own) = crate::servers::program_version(&facts.response(SELF)?["Member"])
-        .filter(|own| *own != version)
+    let version = &process.version;
+    if let Some(own) = facts
+        .agent()?
+        .member
+        .weft_version()
+        .filter(|own| own != version)
     {
         return Ok(CheckVerdict::warning(format!(
             "the proxy process runs {version}, but the agent runs {own}"
         )));
     }
     // Also check for failed replacements, because two different builds can have the same version.
-    let uptime = Duration::from_secs(process["UptimeSeconds"].as_u64().unwrap_or_default());
+    let uptime = Duration::from_secs(process.uptime_seconds);
     Ok(failures?
         .only_if(|failures| failures.occurred_within(uptime))?
         .warn("the agent failed to replace the proxy process", "time"))
@@ -272,79 +274,74 @@ fn replaced(facts: &CheckFacts) -> CheckResult {
 /// Reports the problems that the proxies list. Ineffective settings are warnings, and problems that block traffic are
 /// failures.
 fn problems(facts: &CheckFacts) -> CheckResult {
-    let proxies = facts.rows(PROXIES)?;
+    let proxies = facts.local_proxies()?;
     if proxies.is_empty() {
         return Err(CheckVerdict::skipped("the agent runs no proxy"));
     }
-    let found = proxies.into_iter().flat_map(|proxy| {
-        proxy["Problems"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .map(move |one| (proxy, one))
-    });
-    fail_if_marked(found.map(|(proxy, one)| {
-        let reason = field_text(one, "Reason");
-        let service = field_text(proxy, "Service");
-        if is_port_held_by_envoy(facts, one) {
-            let text = format!(
-                "{}: an Envoy that rejects the agent's certificate probably still runs this \
-                 proxy, with its last configuration ({reason}: {})",
-                field_text(proxy, "ID"),
-                field_text(one, "Detail")
-            );
-            let problem = CheckProblem::new(text).with_remedy(GRPC_CA_HINT.to_owned());
-            return (
-                true,
-                problem
-                    .about("service", &service)
-                    .suspecting("check", "mesh.grpc_ca"),
-            );
-        }
-        let remedy = match reason.as_str() {
-            "proxy.process" if field_text(one, "Detail").contains("proxy.socket") => {
-                "start weft proxy run, or its container".to_owned()
-            }
-            "proxy.process" | "proxy.start" => "systemctl restart weft-proxy".to_owned(),
-            "proxy.listen" if field_text(one, "Detail").contains("weft capture") => {
-                "start weft capture".to_owned()
-            }
-            "proxy.listen" => "find the other program with ss -lntp and stop it, or give the \
-                               proxy another port"
-                .to_owned(),
-            "proxy.view_refused" => format!("register {service} with a valid token"),
-            reason => format!("weft explain {reason}"),
-        };
-        let problem = CheckProblem::new(format!(
-            "{}: {reason} ({})",
-            field_text(proxy, "ID"),
-            field_text(one, "Detail")
-        ));
-        let problem = match reason.as_str() {
-            "gateway.intention" => problem.suspecting("check", "gateways.routing"),
-            _ => problem,
-        };
-        (
-            one["Severity"] != "warning",
-            problem.with_remedy(remedy).about("service", &service),
-        )
+    fail_if_marked(proxies.iter().flat_map(|proxy| {
+        proxy
+            .problems
+            .iter()
+            .map(move |reported| reported_problem(facts, proxy, reported))
     }))
+}
+
+/// Converts a problem that a proxy reports. The flag is `true` if the problem is a failure rather than a warning.
+fn reported_problem(
+    facts: &CheckFacts,
+    proxy: &AgentProxyEntry,
+    reported: &ProxyProblemEntry,
+) -> (bool, CheckProblem) {
+    let AgentProxyEntry { id, service, .. } = proxy;
+    let ProxyProblemEntry { reason, detail, .. } = reported;
+    if is_port_used_by_envoy(facts, reported) {
+        let text = format!(
+            "{id}: an Envoy that rejects the agent's certificate probably still runs this \
+             proxy, with its last configuration ({reason}: {detail})"
+        );
+        let problem = CheckProblem::new(text)
+            .with_remedy(GRPC_CA_HINT)
+            .about("service", service)
+            .suspecting("check", "mesh.grpc_ca");
+        return (true, problem);
+    }
+    let remedy = match reason.as_str() {
+        "proxy.process" if detail.contains("proxy.socket") => {
+            "start weft proxy run, or its container".to_owned()
+        }
+        "proxy.process" | "proxy.start" => "systemctl restart weft-proxy".to_owned(),
+        "proxy.listen" if detail.contains("weft capture") => "start weft capture".to_owned(),
+        "proxy.listen" => "find the other program with ss -lntp and stop it, or give the \
+                           proxy another port"
+            .to_owned(),
+        "proxy.view_refused" => format!("register {service} with a valid token"),
+        reason => format!("weft explain {reason}"),
+    };
+    let problem = CheckProblem::new(format!("{id}: {reason} ({detail})"));
+    let problem = match reason.as_str() {
+        "gateway.intention" => problem.suspecting("check", "gateways.routing"),
+        _ => problem,
+    };
+    (
+        reported.severity != "warning",
+        problem.with_remedy(remedy).about("service", service),
+    )
 }
 
 /// Returns `true` if a listener error is probably caused by an Envoy that rejects the agent's certificate. Such an
 /// Envoy keeps its ports open, so the agent cannot start the proxy in its place.
-fn is_port_held_by_envoy(facts: &CheckFacts, problem: &Value) -> bool {
-    problem["Reason"] == "proxy.listen"
-        && field_text(problem, "Detail").contains("in use")
+fn is_port_used_by_envoy(facts: &CheckFacts, problem: &ProxyProblemEntry) -> bool {
+    problem.reason == "proxy.listen"
+        && problem.detail.contains("in use")
         && (facts.events(GRPC_REJECTIONS)).is_ok_and(|events| events.count() > 0)
 }
 
 /// Warns about all config entry settings that have no effect. No other check covers entries that are unrelated to this
 /// agent's proxies.
 fn settings(facts: &CheckFacts) -> CheckResult {
-    let entries = facts.response(ENTRIES)?;
-    let datacenter = field_text(&facts.response(SELF)?["Config"], "Datacenter");
-    let found = entries_by_problem(entries, &datacenter);
+    let entries = facts.entry_documents()?;
+    let datacenter = &facts.agent()?.config.datacenter;
+    let found = entries_by_problem(entries, datacenter);
     Ok(if found.is_empty() {
         CheckVerdict::passed()
     } else {
@@ -357,126 +354,145 @@ fn settings(facts: &CheckFacts) -> CheckResult {
     })
 }
 
-/// Returns `true` if the proxy's addresses can be tested from the agent's network.
-fn is_in_host_network(proxy: &&Value) -> bool {
-    !weft_catalog::mesh::is_of_nomad(ServiceName::parse(&field_text(proxy, "ID")).name())
+/// Returns `true` if the addresses of the proxy with this ID can be tested from the agent's network.
+fn is_in_host_network(id: &str) -> bool {
+    !weft_catalog::mesh::is_of_nomad(ServiceName::parse(id).name())
 }
 
 /// Returns the address of the application behind a registered sidecar.
-fn application_address(service: &Value) -> Option<String> {
-    let proxy = &service["Proxy"];
-    let port = proxy["LocalServicePort"]
-        .as_u64()
-        .filter(|port| *port > 0)?;
-    let host = match field_text(proxy, "LocalServiceAddress") {
-        none if none.is_empty() => "127.0.0.1".to_owned(),
+fn application_address(proxy: &ProxyDestinationEntry) -> Option<String> {
+    let port = proxy.local_service_port;
+    let host = match proxy.local_service_address.as_str() {
+        "" => "127.0.0.1",
         host => host,
     };
-    Some(format!("{host}:{port}"))
+    (port > 0).then(|| format!("{host}:{port}"))
 }
 
 fn services(facts: &CheckFacts) -> CheckResult {
     let inactive = inactive_instances(facts)?;
-    let is_active = |proxy: &Value| {
-        !inactive.contains("")
-            && !inactive.contains(&field_text(&proxy["Proxy"], "DestinationServiceID"))
+    let is_active = |proxy: &ProxyDestinationEntry| {
+        !inactive.contains("") && !inactive.contains(proxy.destination_service_id.as_str())
     };
-    let services = facts.rows(SERVICES)?.into_iter().filter(is_in_host_network);
-    let checks = facts.response(crate::facts::CHECKS)?;
+    let services = facts.local_services()?.values();
+    let checks = facts.local_checks()?;
     // Skip containers, because their ports refuse connections from the agent's network.
-    let is_container = |proxy: &Value| {
-        let key = field_text(&proxy["Proxy"], "DestinationServiceID");
-        let instance = ServiceName::parse(&key);
+    let is_container = |proxy: &ProxyDestinationEntry| {
+        let instance = ServiceName::parse(&proxy.destination_service_id);
         let id = format!("container:{}", instance.name());
-        checks.get(&*instance.sibling(&id).key()).is_some()
+        checks.contains_key(&*instance.sibling(&id).key())
     };
     let tests = services
+        .filter(|service| is_in_host_network(&service.id))
+        .map(|service| &service.proxy)
         .filter(|proxy| is_active(proxy) && !is_container(proxy))
-        .filter_map(|service| {
-            let address = application_address(service)?;
-            let name = field_text(&service["Proxy"], "DestinationServiceName");
+        .filter_map(|proxy| {
+            let address = application_address(proxy)?;
+            let name = &proxy.destination_service_name;
             let closed =
                 CheckProblem::new(format!("{name} does not accept connections at {address}"))
                     .with_remedy(format!(
                         "check that {name} is running and listens at {address}, or register the \
                          port that it uses"
                     ))
-                    .about("service", &name)
-                    .suspecting("service", &name);
-            let instance = field_text(&service["Proxy"], "DestinationServiceID");
-            Some(((instance, closed), LocalTest::Connect(address)))
+                    .about("service", name)
+                    .suspecting("service", name);
+            Some((
+                (&proxy.destination_service_id, closed),
+                LocalTest::Connect(address),
+            ))
         });
     let mut failed = failed_tests(facts, tests)?;
     if !failed.is_empty()
         && let Some(starting) = later_starting_instances(facts)
     {
-        failed.retain(|(instance, _)| !starting.contains(instance));
+        failed.retain(|(instance, _)| !starting.contains(*instance));
     }
     let problems = failed.into_iter().map(|(_, closed)| closed);
     pass_if_no_problems(problems, CheckVerdict::Warning)
 }
 
 fn listens(facts: &CheckFacts) -> CheckResult {
-    let node = &facts.node_name()?;
-    let proxies = facts.rows(PROXIES)?.into_iter().filter(is_in_host_network);
+    let node = facts.node_name()?;
+    let proxies = facts
+        .local_proxies()?
+        .iter()
+        .filter(|proxy| is_in_host_network(&proxy.id));
     let tests = proxies.flat_map(|proxy| {
         // Test all addresses, because a gateway listens on several ports.
-        let ports = proxy["GatewayAddresses"].as_array().into_iter().flatten();
+        let ports = proxy.gateway_addresses.iter();
         let addresses: BTreeSet<&str> = ports
-            .chain([&proxy["Listen"]])
-            .filter_map(Value::as_str)
+            .chain([&proxy.listen])
+            .map(String::as_str)
             .filter(|at| !at.is_empty())
             .collect();
         addresses.into_iter().map(move |address| {
             let closed = proxy_problem(proxy, &format!("does not accept connections at {address}"))
                 .suspecting("node", node)
-                .suspecting("service", &field_text(proxy, "Service"));
+                .suspecting("service", &proxy.service);
             (closed, LocalTest::Connect(address.to_owned()))
         })
     });
     pass_if_no_problems(failed_tests(facts, tests)?, CheckVerdict::Failed)
 }
 
-/// Returns the names of the proxy's upstream services that have no endpoints.
-pub(crate) fn empty_upstreams(proxy: &Value) -> impl Iterator<Item = String> {
-    let empty = items(proxy, "Upstreams")
-        .filter(|one| one["Endpoints"].as_array().is_some_and(Vec::is_empty));
+/// Returns the names of the upstream services that have no endpoints.
+pub(crate) fn empty_upstreams(upstreams: &[ProxyUpstreamEntry]) -> impl Iterator<Item = &str> {
+    let empty = upstreams
+        .iter()
+        .filter(|upstream| upstream.endpoints.is_empty());
     // Strip the `#<number>` suffix that distinguishes multiple upstreams for the same service.
-    empty.filter_map(|one| Some(one["Name"].as_str()?.split('#').next()?.to_owned()))
+    empty.filter_map(|upstream| upstream.name.split('#').next())
 }
 
 /// Warns about upstreams without a healthy instance. A misspelled name is the most frequent cause.
 fn upstreams(facts: &CheckFacts) -> CheckResult {
-    upstreams_of(facts, &local_proxies(facts)?)
+    let proxies = builtin_proxies(facts)?.into_iter();
+    upstreams_of(
+        facts,
+        proxies.map(|proxy| CallingProxy {
+            id: &proxy.id,
+            service: &proxy.service,
+            upstreams: &proxy.upstreams,
+        }),
+    )
+}
+
+/// A proxy on this or another machine, with its upstreams.
+pub(crate) struct CallingProxy<'a> {
+    pub(crate) id: &'a str,
+    pub(crate) service: &'a str,
+    pub(crate) upstreams: &'a [ProxyUpstreamEntry],
 }
 
 /// Warns about upstreams without endpoints. Each pair of calling service and upstream is reported once, even if the
 /// service has several proxies.
-pub(crate) fn upstreams_of(facts: &CheckFacts, proxies: &[&Value]) -> CheckResult {
+pub(crate) fn upstreams_of<'a>(
+    facts: &CheckFacts,
+    proxies: impl Iterator<Item = CallingProxy<'a>>,
+) -> CheckResult {
     let mut problems = Vec::new();
     let mut seen = BTreeSet::new();
     for proxy in proxies {
-        for name in empty_upstreams(proxy).collect::<BTreeSet<_>>() {
-            if !seen.insert((field_text(proxy, "Service"), name.clone()))
-                || is_being_deployed(facts, &name)
-            {
+        for name in empty_upstreams(proxy.upstreams).collect::<BTreeSet<_>>() {
+            if !seen.insert((proxy.service, name)) || is_being_deployed(facts, name) {
                 continue;
             }
             let shown = KnownServices::read(facts)
-                .map_or_else(|_| name.clone(), |known| known.with_correction(&name));
+                .map_or_else(|_| name.to_owned(), |known| known.with_correction(name));
             let remedy = ShellCommand::new("weft explain call")
-                .arg(field_text(proxy, "Service"))
-                .arg(&name);
-            let problem = proxy_problem(
-                proxy,
-                &format!("has no healthy instance of its upstream {shown}"),
+                .arg(proxy.service)
+                .arg(name);
+            let text = format!(
+                "{} has no healthy instance of its upstream {shown}",
+                proxy.id
             );
             problems.push(
-                problem
+                CheckProblem::new(text)
                     .with_remedy(remedy)
-                    .suspecting("service", &name)
+                    .suspecting("service", name)
                     .suspecting("entry", &format!("service-resolver/{name}"))
-                    .about_call(field_text(proxy, "Service"), name),
+                    .about_call(proxy.service.to_owned(), name.to_owned()),
             );
         }
     }
@@ -485,27 +501,24 @@ pub(crate) fn upstreams_of(facts: &CheckFacts, proxies: &[&Value]) -> CheckResul
 
 /// Warns about sidecars that belong to a service that is not registered.
 fn sidecars(facts: &CheckFacts) -> CheckResult {
-    let services = facts.rows(SERVICES)?;
+    let services = facts.local_services()?;
     let ids: BTreeSet<&str> = services
-        .iter()
-        .filter_map(|service| service["ID"].as_str())
+        .values()
+        .map(|service| service.id.as_str())
         .collect();
-    let lost = services.iter().filter_map(|sidecar| {
-        let service = sidecar["Proxy"]["DestinationServiceID"].as_str()?;
+    let lost = services.values().filter_map(|sidecar| {
+        let service = sidecar.proxy.destination_service_id.as_str();
         let is_lost = !service.is_empty() && !ids.contains(service);
-        let id = field_text(sidecar, "ID");
+        let id = &sidecar.id;
         is_lost.then(|| {
             CheckProblem::new(format!(
                 "{id} belongs to {service}, which is not registered"
             ))
             .with_remedy(format!(
                 "register {service}, or run {}",
-                ShellCommand::new("weft services deregister").flag("id", &id)
+                ShellCommand::new("weft services deregister").flag("id", id)
             ))
-            .about(
-                "service",
-                &field_text(&sidecar["Proxy"], "DestinationServiceName"),
-            )
+            .about("service", &sidecar.proxy.destination_service_name)
         })
     });
     pass_if_no_problems(lost, CheckVerdict::Warning)

@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use serde_json::Value;
+use weft_api::proxies::ClusterProxyEntry;
 
-use super::agent::is_loopback;
 use super::diagnostic_check::DiagnosticCheck;
-use super::facts::{AgentCheck, CheckFacts, CheckScope, MESH_PROXIES, SELF};
-use super::mesh::upstreams_of;
-use super::text::{field_text, rounded_duration};
+use super::facts::{AgentCheck, CheckFacts, CheckScope};
+use super::members::is_loopback;
+use super::mesh::{CallingProxy, upstreams_of};
+use super::text::rounded_duration;
 use super::verdict::{CheckProblem, CheckResult, CheckVerdict, pass_if_empty, pass_if_no_problems};
 
 /// Maximum acceptable delay for a configuration change to reach a proxy.
@@ -44,34 +44,29 @@ pub(crate) const MESH_CHECKS: &[AgentCheck] = &[
     },
 ];
 
-fn proxies(facts: &CheckFacts) -> Result<Vec<&Value>, CheckVerdict> {
-    let proxies = facts.response(MESH_PROXIES)?["Proxies"].as_array();
-    match proxies.into_iter().flatten().collect::<Vec<_>>() {
-        none if none.is_empty() => Err(CheckVerdict::skipped("there are no proxies")),
+fn proxies(facts: &CheckFacts) -> Result<&[ClusterProxyEntry], CheckVerdict> {
+    match facts.mesh_proxies()?.proxies.as_slice() {
+        [] => Err(CheckVerdict::skipped("there are no proxies")),
         proxies => Ok(proxies),
     }
 }
 
 /// Formats a proxy as `<id> on <node>`.
-fn describe_proxy(proxy: &Value) -> String {
-    format!(
-        "{} on {}",
-        field_text(proxy, "ID"),
-        field_text(proxy, "Node")
-    )
+fn describe_proxy(proxy: &ClusterProxyEntry) -> String {
+    format!("{} on {}", proxy.id, proxy.node)
 }
 
 fn behind(facts: &CheckFacts) -> CheckResult {
-    let behind = proxies(facts)?.into_iter().filter_map(|proxy| {
-        let delay = Duration::from_millis(proxy["BehindMillis"].as_u64()?);
+    let behind = proxies(facts)?.iter().filter_map(|proxy| {
+        let delay = Duration::from_millis(proxy.behind_millis);
         let subject = describe_proxy(proxy);
         let text = rounded_duration(delay);
         (delay > DELAY_MAX).then(|| {
             CheckProblem::new(format!(
                 "the configuration of {subject} has been out of date for {text}"
             ))
-            .suspecting("node", &field_text(proxy, "Node"))
-            .suspecting("service", &field_text(proxy, "Service"))
+            .suspecting("node", &proxy.node)
+            .suspecting("service", &proxy.service)
         })
     });
     pass_if_no_problems(behind, CheckVerdict::Warning)
@@ -80,8 +75,8 @@ fn behind(facts: &CheckFacts) -> CheckResult {
 /// Warns about leaf certificates that expire soon. Expired and missing certificates are covered by the
 /// `mesh.certificates` check.
 fn expiring(facts: &CheckFacts) -> CheckResult {
-    let expiring = proxies(facts)?.into_iter().filter_map(|proxy| {
-        let end = proxy["LeafExpiresMillis"].as_u64()?;
+    let expiring = proxies(facts)?.iter().filter_map(|proxy| {
+        let end = proxy.leaf_expires_millis?;
         let left = Duration::from_millis(end.checked_sub(facts.now.get())?);
         let subject = describe_proxy(proxy);
         let text = rounded_duration(left);
@@ -94,33 +89,38 @@ fn expiring(facts: &CheckFacts) -> CheckResult {
 /// `mesh.upstreams` covers them.
 fn upstreams(facts: &CheckFacts) -> CheckResult {
     let node = facts.node_name()?;
-    let mut proxies = proxies(facts)?;
-    proxies.retain(|proxy| facts.scope != CheckScope::Command || proxy["Node"] != node.as_str());
-    upstreams_of(facts, &proxies)
+    let proxies = proxies(facts)?
+        .iter()
+        .filter(|proxy| facts.scope != CheckScope::Command || proxy.node != node);
+    upstreams_of(
+        facts,
+        proxies.map(|proxy| CallingProxy {
+            id: &proxy.id,
+            service: &proxy.service,
+            upstreams: &proxy.upstreams,
+        }),
+    )
 }
 
 /// Warns about loopback endpoints that no proxy on the caller's machine listens on.
 fn loopback(facts: &CheckFacts) -> CheckResult {
-    let about = facts.response(SELF);
+    let agent = facts.agent();
     let proxies = proxies(facts);
-    if is_loopback(&about?["Member"], "Addr") {
+    if is_loopback(&agent?.member.addr) {
         return Err(CheckVerdict::skipped("the cluster is on one machine"));
     }
     let proxies = proxies?;
-    let port = |address: &str| address.rsplit(':').next().map(str::to_owned);
-    let listeners: BTreeSet<(String, String)> = proxies
+    let listeners: BTreeSet<_> = proxies
         .iter()
-        .filter_map(|proxy| Some((field_text(proxy, "Node"), port(proxy["Listen"].as_str()?)?)))
+        .map(|proxy| (&proxy.node, port(&proxy.listen)))
         .collect();
     let mut lost = BTreeSet::new();
-    for proxy in &proxies {
-        for upstream in proxy["Upstreams"].as_array().into_iter().flatten() {
-            let endpoints = upstream["Endpoints"].as_array().into_iter().flatten();
-            for endpoint in endpoints.filter_map(Value::as_str) {
+    for proxy in proxies {
+        for upstream in &proxy.upstreams {
+            for endpoint in &upstream.endpoints {
                 let is_local = endpoint.starts_with("127.") || endpoint.starts_with("[::1]");
-                let listener = port(endpoint).map(|port| (field_text(proxy, "Node"), port));
-                if is_local && listener.is_none_or(|listener| !listeners.contains(&listener)) {
-                    let name = field_text(upstream, "Name");
+                if is_local && !listeners.contains(&(&proxy.node, port(endpoint))) {
+                    let name = &upstream.name;
                     let subject = describe_proxy(proxy);
                     lost.insert(format!("{subject} cannot reach {name} at {endpoint}"));
                 }
@@ -128,4 +128,8 @@ fn loopback(facts: &CheckFacts) -> CheckResult {
         }
     }
     pass_if_empty(lost.into_iter().collect(), CheckVerdict::Warning)
+}
+
+fn port(address: &str) -> &str {
+    address.rsplit_once(':').map_or(address, |(_, port)| port)
 }

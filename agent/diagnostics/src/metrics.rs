@@ -8,12 +8,12 @@ pub(crate) mod history;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use serde::Deserialize as _;
-use serde_json::Value;
+use weft_api::history::RecentCounter;
+use weft_api::metrics::MetricGaugeEntry;
 use weft_base::counted;
 
-use self::history::{AgentHistory, RecentCounter, intervals, retention};
-use super::facts::{CheckFacts, HISTORY, METRICS};
+use self::history::{intervals, retention};
+use super::facts::CheckFacts;
 use super::verdict::{CheckResult, CheckVerdict, pass_if_empty};
 
 /// Minimum number of sample intervals with events for the events to count as sustained. This is longer than a restart
@@ -145,48 +145,45 @@ impl CheckFacts {
     pub(crate) fn metric_with_labels(
         &self,
         name: &str,
-        label_filter: impl Fn(&Value) -> bool,
+        label_filter: impl Fn(&MetricGaugeEntry) -> bool,
     ) -> Result<f64, CheckVerdict> {
         let values = self
             .gauges(name)?
-            .filter(|one| label_filter(&one["Labels"]))
-            .filter_map(|one| one["Value"].as_f64());
+            .filter(|gauge| label_filter(gauge))
+            .filter_map(|gauge| gauge.value);
         values
             .reduce(|sum, value| sum + value)
             .ok_or_else(|| missing(name))
     }
 
     /// Returns all series of a gauge.
-    pub(crate) fn gauges(&self, name: &str) -> Result<impl Iterator<Item = &Value>, CheckVerdict> {
-        let gauges = self.response(METRICS)?["Gauges"]
-            .as_array()
-            .into_iter()
-            .flatten();
-        Ok(gauges.filter(move |one| one["Name"] == name))
-    }
-
-    /// Returns the agent's recorded history. Skips the check on older agents that do not provide it.
-    pub(crate) fn history(&self) -> Result<AgentHistory, CheckVerdict> {
-        AgentHistory::deserialize(self.response(HISTORY)?)
-            .map_err(|error| CheckVerdict::skipped(format!("cannot read {HISTORY}: {error}")))
+    pub(crate) fn gauges(
+        &self,
+        name: &str,
+    ) -> Result<impl Iterator<Item = &MetricGaugeEntry>, CheckVerdict> {
+        Ok(self
+            .metrics()?
+            .gauges
+            .iter()
+            .filter(move |gauge| gauge.name == name))
     }
 
     /// Returns the recent increases of a counter.
     pub(crate) fn events(&self, name: &str) -> Result<RecentEvents, CheckVerdict> {
         let period = retention(name).ok_or_else(|| missing(name))?;
-        let mut counters = self.history()?.counters;
-        counters.retain(|counter| counter.series.name == name);
+        let counters = self.history()?.counters.iter();
+        let counters = counters
+            .filter(|counter| counter.series.name == name)
+            .cloned()
+            .collect();
         Ok(RecentEvents { counters, period })
     }
 
     /// Like [`CheckFacts::events`], but skips the check if the agent does not export the counter.
     pub(crate) fn events_if_counted(&self, name: &str) -> Result<RecentEvents, CheckVerdict> {
         let events = self.events(name);
-        let mut counters = self.response(METRICS)?["Counters"]
-            .as_array()
-            .into_iter()
-            .flatten();
-        if counters.any(|counter| counter["Name"] == name) {
+        let counters = &self.metrics()?.counters;
+        if counters.iter().any(|counter| counter.name == name) {
             events
         } else {
             Err(missing(name))

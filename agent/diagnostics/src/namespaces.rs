@@ -3,15 +3,19 @@
 //! Lists the requests that are sent for all namespaces, and converts Consul's separate name and `Namespace` fields to
 //! qualified keys such as `shop/db`. Checks can then compare and print names without handling namespaces.
 
+use std::collections::BTreeMap;
+
 use serde_json::Value;
+use weft_api::catalog::ServiceInstanceEntry;
+use weft_api::health::HealthCheckEntry;
+use weft_api::overview::CatalogOverviewResponse;
 use weft_catalog::config_entry::ParsedConfigEntry;
 use weft_proto::service_name::ServiceName;
 
-use super::facts::{
+use super::paths::{
     ANOMALIES, CHECK_CHANGES, CHECKS, CRITICAL_CHECKS, ENTRIES, MESH_PROXIES, OVERVIEW, PROXIES,
     REFUSALS, SERVICES, TRAFFIC,
 };
-use super::text::field_text;
 
 /// List endpoints that return only rows from the `default` namespace unless the request specifies a namespace.
 pub(crate) const LISTS: [&str; 11] = [
@@ -28,40 +32,73 @@ pub(crate) const LISTS: [&str; 11] = [
     TRAFFIC,
 ];
 
-/// Replaces the names and IDs in the response for `path` with namespace-qualified keys.
-pub(crate) fn use_keys(path: &str, response: &mut Value) {
-    let (rows, fields): (_, &[&str]) = match path {
-        SERVICES => (
-            Some(response),
-            &[
-                "/ID",
-                "/Service",
-                "/Proxy/DestinationServiceID",
-                "/Proxy/DestinationServiceName",
+/// A response that contains names or IDs that are relative to a namespace.
+pub(crate) trait QualifyNames {
+    /// Replaces the names and IDs with namespace-qualified keys.
+    fn qualify_names(&mut self);
+}
+
+impl QualifyNames for ServiceInstanceEntry {
+    fn qualify_names(&mut self) {
+        let proxy = &mut self.proxy;
+        qualify(
+            &self.namespace,
+            [
+                &mut self.id,
+                &mut self.service,
+                &mut proxy.destination_service_id,
+                &mut proxy.destination_service_name,
             ],
-        ),
-        CHECKS | CRITICAL_CHECKS => (Some(response), &["/CheckID", "/ServiceID", "/ServiceName"]),
-        OVERVIEW => (response.get_mut("Services"), &["/Name"]),
-        ENTRIES => return rows_of(response).into_iter().for_each(use_stored_form),
-        _ => return,
-    };
-    for row in rows.into_iter().flat_map(rows_of) {
-        let namespace = field_text(row, "Namespace");
-        for field in fields {
-            if let Some(Value::String(name)) = row.pointer_mut(field)
-                && !name.is_empty()
-            {
-                *name = ServiceName::new(&namespace, name).key().into_owned();
-            }
+        );
+    }
+}
+
+impl QualifyNames for HealthCheckEntry {
+    fn qualify_names(&mut self) {
+        qualify(
+            &self.namespace,
+            [
+                &mut self.check_id,
+                &mut self.service_id,
+                &mut self.service_name,
+            ],
+        );
+    }
+}
+
+impl QualifyNames for CatalogOverviewResponse {
+    fn qualify_names(&mut self) {
+        for service in &mut self.services {
+            qualify(&service.namespace, [&mut service.name]);
         }
     }
 }
 
-fn rows_of(list: &mut Value) -> Vec<&mut Value> {
-    match list {
-        Value::Object(rows) => rows.values_mut().collect(),
-        rows => rows.as_array_mut().into_iter().flatten().collect(),
+impl<T: QualifyNames> QualifyNames for Vec<T> {
+    fn qualify_names(&mut self) {
+        self.iter_mut().for_each(T::qualify_names);
     }
+}
+
+impl<T: QualifyNames> QualifyNames for BTreeMap<String, T> {
+    fn qualify_names(&mut self) {
+        self.values_mut().for_each(T::qualify_names);
+    }
+}
+
+fn qualify<const N: usize>(namespace: &str, names: [&mut String; N]) {
+    for name in names.into_iter().filter(|name| !name.is_empty()) {
+        *name = ServiceName::new(namespace, name).key().into_owned();
+    }
+}
+
+/// Replaces the service names in a list of config entries with namespace-qualified keys.
+pub(crate) fn qualify_entries(entries: &mut Value) {
+    entries
+        .as_array_mut()
+        .into_iter()
+        .flatten()
+        .for_each(use_stored_form);
 }
 
 /// Converts a config entry to its stored form, in which all service names are namespace-qualified keys.
@@ -87,19 +124,18 @@ mod tests {
     fn namespaced_names_are_converted_to_qualified_keys() {
         let sidecar =
             json!({"ID": "p", "Namespace": "shop", "Proxy": {"DestinationServiceID": "db"}});
-        let mut services = json!({"shop/p": sidecar, "team/api": {"ID": "team/api"}});
-        use_keys(SERVICES, &mut services);
-        assert_eq!(
-            services["shop/p"]["Proxy"]["DestinationServiceID"],
-            "shop/db"
-        );
-        assert_eq!(services["team/api"]["ID"], "team/api");
+        let services = json!({"shop/p": sidecar, "team/api": {"ID": "team/api"}});
+        let mut services: BTreeMap<String, ServiceInstanceEntry> =
+            weft_api::decode(&services).unwrap();
+        services.qualify_names();
+        assert_eq!(services["shop/p"].proxy.destination_service_id, "shop/db");
+        assert_eq!(services["team/api"].id, "team/api");
 
         let source =
             |namespace: &str| json!({"Name": "web", "Namespace": namespace, "Action": "allow"});
         let sources = [source("shop"), source("default")];
         let mut entries = json!([{"Kind": "service-intentions", "Name": "db", "Namespace": "shop", "Sources": sources}]);
-        use_keys(ENTRIES, &mut entries);
+        qualify_entries(&mut entries);
         let names = ["/Name", "/Sources/0/Name", "/Sources/1/Name"];
         let names = names.map(|name| entries[0].pointer(name).unwrap());
         assert_eq!(names, ["shop/db", "shop/web", "web"]);

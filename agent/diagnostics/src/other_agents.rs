@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::Value;
+use weft_api::findings::{ClusterFindingEntry, FindingSubjectEntry};
 use weft_base::{ShellCommand, shell_comment};
 use weft_proto::v1;
 
 use super::diagnostic_check::DiagnosticCheck;
-use super::facts::{AgentCheck, CheckFacts, FINDINGS, SELF};
-use super::text::{field_text, listed};
+use super::facts::{AgentCheck, CheckFacts};
+use super::text::listed;
 use super::verdict::{
     CheckProblem, CheckResult, CheckVerdict, NodeFinding, fail_if_marked, pass_if_no_problems,
 };
@@ -39,16 +39,8 @@ pub(crate) const COMMAND_CHECKS: &[AgentCheck] = &[
 ];
 
 fn silent(facts: &CheckFacts) -> CheckResult {
-    let nodes = &facts.response(FINDINGS)?["Nodes"];
-    let named = |list: &str| {
-        nodes[list]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .filter_map(Value::as_str)
-            .collect::<Vec<_>>()
-    };
-    let missing = named("Missing").into_iter().map(|node| {
+    let nodes = &facts.cluster_findings()?.coverage.nodes;
+    let missing = nodes.missing.iter().map(|node| {
         let text = format!(
             "the agent on {node} does not report, although gossip lists it as alive: it has just \
              stopped, or it cannot reach a server"
@@ -61,7 +53,7 @@ fn silent(facts: &CheckFacts) -> CheckResult {
                 .suspecting("node", node),
         )
     });
-    let pending = named("Pending").into_iter().map(|node| {
+    let pending = nodes.pending.iter().map(|node| {
         (
             false,
             CheckProblem::new(format!("the checks on {node} have not finished yet"))
@@ -72,27 +64,25 @@ fn silent(facts: &CheckFacts) -> CheckResult {
 }
 
 fn findings(facts: &CheckFacts, status: &str) -> CheckResult {
-    let node = field_text(&facts.response(SELF)?["Config"], "NodeName");
-    let rows = facts.response(FINDINGS)?["Findings"].as_array();
-    let is_new = |finding: &&Value| {
-        let id = finding["ID"].as_str().unwrap_or_default();
+    let node = facts.node_name()?;
+    let is_new = |finding: &&ClusterFindingEntry| {
+        let id = finding.id.as_str();
         // Drop cluster-wide findings, which an older leader also reports and which would duplicate this run's results.
-        let is_of_own_node =
-            finding["Subject"]["Kind"] == "node" && finding["Subject"]["Name"] == finding["Node"];
+        let is_of_own_node = finding.subject.kind == "node" && finding.subject.name == finding.node;
         (is_of_own_node || !facts.cluster_checks.contains(id)) && !COVERED.contains(&id)
     };
-    let found = rows.into_iter().flatten().filter(is_new);
-    let found = found.filter(|one| one["Status"] == status && one["Node"] != node.as_str());
+    let found = facts.cluster_findings()?.findings.iter().filter(is_new);
+    let found = found.filter(|finding| finding.status == status && finding.node != node);
     let mut merged: BTreeMap<_, NodeFinding> = BTreeMap::new();
     for row in found {
-        let finding = parse_finding(row);
+        let finding = observed_finding(row);
         let same = merged.entry((finding.id.clone(), finding.detail.clone()));
         same.or_insert(NodeFinding {
             finding,
             nodes: Vec::new(),
         })
         .nodes
-        .push(field_text(row, "Node"));
+        .push(row.node.clone());
     }
     let found = merged.into_values().map(|mut one| {
         let nodes = listed(&one.nodes);
@@ -117,24 +107,19 @@ fn findings(facts: &CheckFacts, status: &str) -> CheckResult {
     )
 }
 
-fn parse_finding(row: &Value) -> v1::ObservedFinding {
-    let subject = |value: &Value| v1::FindingSubject {
-        kind: field_text(value, "Kind"),
-        name: field_text(value, "Name"),
-        source: field_text(value, "Source"),
+fn observed_finding(row: &ClusterFindingEntry) -> v1::ObservedFinding {
+    let subject = |subject: &FindingSubjectEntry| v1::FindingSubject {
+        kind: subject.kind.clone(),
+        name: subject.name.clone(),
+        source: subject.source.clone(),
     };
     v1::ObservedFinding {
-        id: field_text(row, "ID"),
-        status: field_text(row, "Status"),
-        detail: field_text(row, "Detail"),
-        hint: field_text(row, "Hint"),
-        subject: Some(subject(&row["Subject"])),
-        suspects: row["Suspects"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .map(subject)
-            .collect(),
+        id: row.id.clone(),
+        status: row.status.clone(),
+        detail: row.detail.clone(),
+        hint: row.hint.clone(),
+        subject: Some(subject(&row.subject)),
+        suspects: row.suspects.iter().map(subject).collect(),
         ..v1::ObservedFinding::default()
     }
 }

@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
-use serde_json::Value;
+use weft_api::own_tokens::OwnTokenEntry;
 use weft_base::{ShellCommand, shell_word};
 
 use crate::diagnostic_check::DiagnosticCheck;
-use crate::facts::{AgentCheck, CheckFacts, OWN_TOKENS, SELF};
-use crate::text::field_text;
+use crate::facts::{AgentCheck, CheckFacts};
 use crate::verdict::{CheckProblem, CheckResult, CheckVerdict, fail_if_marked};
 
 /// Tokens in use are reported if they expire within this period.
@@ -21,35 +20,36 @@ pub(crate) const CHECKS: &[AgentCheck] = &[DiagnosticCheck {
 }];
 
 fn own_tokens(facts: &CheckFacts) -> CheckResult {
-    let tokens = facts.rows(OWN_TOKENS);
-    let about = facts.response(SELF);
+    let tokens = facts.own_tokens();
+    let node = facts.node_name();
     let tokens = tokens?;
-    let node = field_text(&about?["Config"], "NodeName");
+    let node = node?;
     if tokens.is_empty() {
         return Err(CheckVerdict::skipped("ACLs are not enabled"));
     }
     let soon = facts.time_after(EXPIRY_WARNING_PERIOD);
-    fail_if_marked(tokens.into_iter().filter_map(|token| {
-        let expires = token["ExpirationTime"]
-            .as_str()
+    fail_if_marked(tokens.iter().filter_map(|token| {
+        let expires = token
+            .expiration_time
+            .as_deref()
             .filter(|end| *end < soon.as_str());
-        let (is_failure, fault) = match (token["State"].as_str()?, expires) {
+        let (is_failure, fault) = match (token.state.as_str(), expires) {
             ("gone", _) => (true, "no longer exists".to_owned()),
             // Insufficient permissions of the `dns` token are reported by the `dns.answers` check.
-            ("insufficient", _) if token["Use"] != "dns" => {
+            ("insufficient", _) if token.usage != "dns" => {
                 (true, "lacks the required permission".to_owned())
             }
             (_, Some(end)) => (false, format!("expires {end}")),
             _ => return None,
         };
-        Some((is_failure, problem(token, &node, &fault)))
+        Some((is_failure, problem(token, node, &fault)))
     }))
 }
 
-/// Builds the problem for a row of [`OWN_TOKENS`]. The remedy is a command that replaces the token.
-pub(crate) fn problem(token: &Value, node: &str, fault: &str) -> CheckProblem {
-    let usage = field_text(token, "Use");
-    let service = field_text(token, "Service");
+/// Builds the problem for one of the agent's tokens. The remedy is a command that replaces the token.
+pub(crate) fn problem(token: &OwnTokenEntry, node: &str, fault: &str) -> CheckProblem {
+    let usage = &token.usage;
+    let service = &token.service;
     let replace = |grants: &str| {
         format!(
             "weft acl token create {grants} | sed -n 's/^SecretID: *//p' | weft acl set-agent-token {usage} -"
@@ -59,11 +59,11 @@ pub(crate) fn problem(token: &Value, node: &str, fault: &str) -> CheckProblem {
         "service" => {
             let text = format!("the token that registered {service} {fault}");
             let remedy = ShellCommand::new("weft acl token create")
-                .flag("for-service", &service)
+                .flag("for-service", service)
                 .comment("then register the service with this token");
             return CheckProblem::new(text)
                 .with_remedy(remedy)
-                .about("service", &service);
+                .about("service", service);
         }
         "agent" => (
             "the token that this agent uses to register its node".to_owned(),

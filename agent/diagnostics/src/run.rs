@@ -9,8 +9,9 @@ use weft_proto::v1;
 
 use super::agent::ANSWERS;
 use super::diagnostic_check::CheckGroupReport;
-use super::facts::{AgentCheck, CheckFacts, CheckScope, METRICS, SELF};
+use super::facts::{AgentCheck, CheckFacts, CheckScope};
 use super::groups::GROUPS;
+use super::paths::{METRICS, SELF};
 use super::source::FactSource;
 use super::verdict::CheckVerdict;
 use crate::agent::WITHOUT_ACCESS;
@@ -99,7 +100,7 @@ pub fn findings<'a>(
 /// Returns `true` if the agent is the Raft leader.
 async fn is_leader(source: &dyn FactSource, clock: &dyn Clock) -> bool {
     let mut facts = CheckFacts::new(CheckScope::Agent);
-    if facts.response(METRICS).is_err() {
+    if facts.require_response(METRICS).is_err() {
         facts.fetch_missing(source, clock).await;
     }
     let leads = facts.metric("weft_raft_is_leader");
@@ -124,7 +125,7 @@ async fn run(
     facts.cluster_checks = cluster_checks();
     facts.machine_checks = super::groups::machine_checks();
     // Fetch `/v1/agent/self` first, because the other requests are pointless if the agent does not respond.
-    if facts.response(SELF).is_err() {
+    if facts.require_response(SELF).is_err() {
         facts.fetch_missing(source, clock).await;
     }
     let is_unreachable = facts.unreachable_error().is_some();

@@ -4,15 +4,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use serde_json::{Map, Value};
+use weft_api::members::GossipMemberEntry;
+use weft_api::metrics::MetricGaugeEntry;
+use weft_api::operator::AutopilotServerEntry;
 use weft_base::{ShellCommand, counted};
 
 use super::diagnostic_check::DiagnosticCheck;
-use super::facts::{AgentCheck, CONFIRMED_READ, CheckFacts, LEADER, MEMBERS, SELF, SERVERS};
-use super::local_test::LocalTest;
-use super::text::{field_text, rounded_duration, rounded_size};
+use super::facts::{AgentCheck, CheckFacts};
+use super::local_test::{LocalTest, LocalTestOutput};
+use super::paths::{CONFIRMED_READ, LEADER, SELF};
+use super::text::{rounded_duration, rounded_size};
 use super::verdict::{CheckResult, CheckVerdict, pass_if_empty};
-use crate::gossip::member_duration;
+use crate::members::{is_live_server, status_age};
 use crate::verdict::{CheckProblem, pass_if_no_problems};
 
 /// Free disk space that triggers a warning, as a multiple of the disk reserve. Writes are rejected once free space
@@ -203,12 +206,8 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
     },
 ];
 
-fn is_live_server(member: &Value) -> bool {
-    member["Tags"]["role"] == "consul" && member["Status"] == 1
-}
-
 fn live_servers(facts: &CheckFacts) -> CheckResult {
-    let alive = facts.rows(MEMBERS)?.into_iter();
+    let alive = facts.members()?.iter();
     let alive = alive.filter(|member| is_live_server(member)).count();
     Ok(match alive {
         0 => CheckVerdict::failed("the agent knows no live server"),
@@ -221,18 +220,19 @@ fn live_servers(facts: &CheckFacts) -> CheckResult {
 fn unreachable(facts: &CheckFacts) -> Result<(Vec<CheckProblem>, bool), CheckVerdict> {
     // Test only after a failure, because a server logs every connection that closes without a handshake.
     let is_cut_off = facts.metric("weft_autonomy_seconds").unwrap_or_default() > 0.0;
-    let has_no_answer = facts.response(LEADER).is_err() && facts.response(SELF).is_ok();
+    let has_no_answer =
+        facts.require_response(LEADER).is_err() && facts.require_response(SELF).is_ok();
     if !is_cut_off && !has_no_answer {
-        return facts.response(SELF).map(|_| (Vec::new(), false));
+        return facts.require_response(SELF).map(|()| (Vec::new(), false));
     }
     let servers = facts
-        .rows(MEMBERS)?
-        .into_iter()
+        .members()?
+        .iter()
         .filter(|member| is_live_server(member));
     let addresses = servers.filter_map(|member| {
         Some(SocketAddr::new(
-            member["Addr"].as_str()?.parse().ok()?,
-            member["Tags"]["port"].as_str()?.parse().ok()?,
+            member.addr.parse().ok()?,
+            member.tag("port").parse().ok()?,
         ))
     });
     let results = facts.test_all(
@@ -276,13 +276,13 @@ fn leader(facts: &CheckFacts) -> CheckResult {
     if facts.responses.get(LEADER).is_some_and(Result::is_err) {
         require_connection(facts)?;
     }
-    match facts.response(LEADER) {
-        Ok(Value::String(address)) if !address.is_empty() => {
-            Ok(CheckVerdict::Passed(address.clone()))
-        }
-        Ok(_) => Ok(CheckVerdict::failed("no leader is known")),
+    match facts.require_response(LEADER) {
+        Ok(()) => Ok(match facts.leader()? {
+            "" => CheckVerdict::failed("no leader is known"),
+            address => CheckVerdict::Passed(address.to_owned()),
+        }),
         // Fail only if the agent itself responds. An unreachable agent is reported by a separate check.
-        Err(CheckVerdict::Skipped(why)) if facts.response(SELF).is_ok() => {
+        Err(CheckVerdict::Skipped(why)) if facts.require_response(SELF).is_ok() => {
             Ok(CheckVerdict::failed(format!("no leader is known: {why}")))
         }
         Err(other) => Err(other),
@@ -291,18 +291,17 @@ fn leader(facts: &CheckFacts) -> CheckResult {
 
 fn quorum(facts: &CheckFacts) -> CheckResult {
     require_connection(facts)?;
-    match facts.response(CONFIRMED_READ) {
-        Ok(_) => Ok(CheckVerdict::passed()),
-        Err(CheckVerdict::Skipped(why)) if facts.response(SELF).is_ok() => Ok(
+    match facts.require_response(CONFIRMED_READ) {
+        Ok(()) => Ok(CheckVerdict::passed()),
+        Err(CheckVerdict::Skipped(why)) if facts.require_response(SELF).is_ok() => Ok(
             CheckVerdict::failed(format!("no majority confirms reads: {why}")),
         ),
         Err(other) => Err(other),
     }
 }
 
-fn servers(facts: &CheckFacts) -> Result<Vec<&Value>, CheckVerdict> {
-    let servers = facts.response(SERVERS)?["Servers"].as_object();
-    let servers: Vec<&Value> = servers.into_iter().flat_map(Map::values).collect();
+fn servers(facts: &CheckFacts) -> Result<Vec<&AutopilotServerEntry>, CheckVerdict> {
+    let servers: Vec<_> = facts.autopilot_state()?.servers.values().collect();
     if servers.is_empty() {
         return Err(CheckVerdict::skipped(
             "no leader is available to report the servers' health",
@@ -314,24 +313,24 @@ fn servers(facts: &CheckFacts) -> Result<Vec<&Value>, CheckVerdict> {
 fn healthy(facts: &CheckFacts) -> CheckResult {
     let unhealthy_servers = servers(facts)?.into_iter();
     let unhealthy_servers = unhealthy_servers
-        .filter(|server| server["Healthy"] != true)
+        .filter(|server| !server.healthy)
         .map(|server| {
-            let name = field_text(server, "Name");
-            let status = field_text(server, "NodeStatus");
-            let contact = field_text(server, "LastContact");
+            let name = &server.name;
+            let status = &server.node_status;
+            let contact = &server.last_contact;
             CheckProblem::new(format!(
                 "the server {name} is unhealthy: it is unreachable or lags behind the leader \
                  (last contact {contact} ago; gossip status: {status})"
             ))
             .with_remedy(ShellCommand::new("journalctl -u weft").comment(format_args!("on {name}")))
-            .about("node", &name)
-            .suspecting("node", &name)
+            .about("node", name)
+            .suspecting("node", name)
         });
     pass_if_no_problems(unhealthy_servers, CheckVerdict::Failed)
 }
 
-fn is_voter(server: &Value) -> bool {
-    server["NodeType"] == "voter"
+fn is_voter(server: &AutopilotServerEntry) -> bool {
+    server.node_type == "voter"
 }
 
 fn voters(facts: &CheckFacts) -> Result<usize, CheckVerdict> {
@@ -341,8 +340,7 @@ fn voters(facts: &CheckFacts) -> Result<usize, CheckVerdict> {
 
 /// Returns `true` if the agent runs with `-dev`, where a single server is expected.
 fn is_dev_agent(facts: &CheckFacts) -> bool {
-    let about = facts.response(SELF);
-    about.is_ok_and(|about| about["DebugConfig"]["DevMode"] == true)
+    facts.agent().is_ok_and(|agent| agent.debug_config.dev_mode)
 }
 
 fn tolerance(facts: &CheckFacts) -> CheckResult {
@@ -353,18 +351,15 @@ fn tolerance(facts: &CheckFacts) -> CheckResult {
     if voters == 1 {
         crate::containers::skip_on_single_host(facts)?;
     }
-    let spare = facts.response(SERVERS)?["FailureTolerance"].as_u64();
-    Ok(match spare.unwrap_or_default() {
-        0 => {
+    Ok(match facts.autopilot_state()?.failure_tolerance {
+        ..=0 => {
             let problem = CheckProblem::new(format!(
                 "the cluster has {} and cannot tolerate a server failure",
                 counted(voters, "voting server")
             ));
-            let unhealthy = servers(facts)?
-                .into_iter()
-                .filter(|server| server["Healthy"] != true);
+            let unhealthy = servers(facts)?.into_iter().filter(|server| !server.healthy);
             CheckVerdict::Warning(vec![unhealthy.fold(problem, |problem, server| {
-                problem.suspecting("node", &field_text(server, "Name"))
+                problem.suspecting("node", &server.name)
             })])
         }
         spare => CheckVerdict::Passed(format!("{spare} of {voters}")),
@@ -383,19 +378,16 @@ fn odd_voters(facts: &CheckFacts) -> CheckResult {
 }
 
 /// Returns `true` if a member's status has been unchanged for long enough that it should be a Raft voter by now.
-fn is_settled(member: &Value) -> bool {
-    member_duration(member, "Since").is_some_and(|since| since > ADMISSION_TIME)
+fn is_settled(member: &GossipMemberEntry) -> bool {
+    status_age(member).is_some_and(|since| since > ADMISSION_TIME)
 }
 
 fn all_vote(facts: &CheckFacts) -> CheckResult {
-    let members = facts.rows(MEMBERS)?;
+    let members = facts.members()?;
     let unexpected = servers(facts)?.into_iter().filter_map(|server| {
-        let name = field_text(server, "Name");
-        let member = members
-            .iter()
-            .copied()
-            .find(|member| member["Name"] == server["Name"]);
-        let is_replica = member.is_some_and(|member| member["Tags"]["read_replica"] == "1");
+        let name = &server.name;
+        let member = members.iter().find(|member| member.name == server.name);
+        let is_replica = member.is_some_and(|member| member.tag("read_replica") == "1");
         let text = match (is_voter(server), is_replica) {
             (false, false) if member.is_none_or(is_settled) => format!("{name} is not a voter yet"),
             (true, true) => format!("{name} is configured as a read replica, but is still a voter"),
@@ -403,30 +395,25 @@ fn all_vote(facts: &CheckFacts) -> CheckResult {
         };
         Some(
             CheckProblem::new(text)
-                .about("node", &name)
-                .suspecting("node", &name),
+                .about("node", name)
+                .suspecting("node", name),
         )
     });
     pass_if_no_problems(unexpected, CheckVerdict::Warning)
 }
 
 fn version(facts: &CheckFacts) -> CheckResult {
-    let servers = facts.rows(MEMBERS)?.into_iter();
-    let servers = servers.filter(|member| member["Tags"]["role"] == "consul");
-    let versions: BTreeSet<&str> = servers.filter_map(program_version).collect();
+    let servers = facts.members()?.iter();
+    let servers = servers.filter(|member| member.is_server());
+    let versions: BTreeSet<&str> = servers
+        .filter_map(GossipMemberEntry::weft_version)
+        .collect();
     let text = versions.iter().copied().collect::<Vec<_>>().join(", ");
     Ok(if versions.len() > 1 {
         CheckVerdict::warning(format!("the servers run different versions: {text}"))
     } else {
         CheckVerdict::Passed(text)
     })
-}
-
-/// Returns the weft version of a member, parsed from a `build` tag such as `1.22.0:weft-0.1.0`. The first part is the
-/// compatible Consul version.
-pub(crate) fn program_version(member: &Value) -> Option<&str> {
-    let (_, version) = member["Tags"]["build"].as_str()?.split_once(":weft-")?;
-    Some(version)
 }
 
 fn disk(facts: &CheckFacts) -> CheckResult {
@@ -452,34 +439,30 @@ fn disk(facts: &CheckFacts) -> CheckResult {
 /// Warns about running servers that are not Raft peers.
 fn admitted(facts: &CheckFacts) -> CheckResult {
     let peers = servers(facts);
-    let members = facts.rows(MEMBERS);
-    let peers: BTreeSet<&str> = peers?
-        .into_iter()
-        .filter_map(|peer| peer["Name"].as_str())
-        .collect();
-    let outside = members?.into_iter().filter(|member| {
-        let name = member["Name"].as_str().unwrap_or_default();
-        is_live_server(member) && is_settled(member) && !peers.contains(name)
+    let members = facts.members();
+    let peers: BTreeSet<&str> = peers?.into_iter().map(|peer| peer.name.as_str()).collect();
+    let outside = members?.iter().filter(|member| {
+        is_live_server(member) && is_settled(member) && !peers.contains(member.name.as_str())
     });
     let outside = outside.map(|member| {
-        let name = field_text(member, "Name");
+        let name = &member.name;
         CheckProblem::new(format!(
             "{name} runs as a server, but is not part of the cluster"
         ))
-        .about("node", &name)
+        .about("node", name)
     });
     pass_if_no_problems(outside, CheckVerdict::Warning)
 }
 
 fn spread(facts: &CheckFacts) -> CheckResult {
-    let mut machines: BTreeMap<IpAddr, Vec<String>> = BTreeMap::new();
+    let mut machines: BTreeMap<IpAddr, Vec<&str>> = BTreeMap::new();
     for server in servers(facts)? {
-        let address: Result<SocketAddr, _> = field_text(server, "Address").parse();
+        let address: Result<SocketAddr, _> = server.address.parse();
         let ip = address.map(|address| address.ip().to_canonical());
         // Ignore servers on loopback addresses, which are test setups.
         if let Some(ip) = ip.ok().filter(|ip| !ip.is_loopback()) {
             let names = machines.entry(ip).or_default();
-            names.push(field_text(server, "Name"));
+            names.push(&server.name);
         }
     }
     let shared = machines.into_iter().filter(|(_, names)| names.len() > 1);
@@ -555,7 +538,7 @@ fn overloaded(facts: &CheckFacts) -> CheckResult {
 }
 
 fn tombstones(facts: &CheckFacts) -> CheckResult {
-    let is_tombstones = |labels: &Value| labels["table"] == "tombstones";
+    let is_tombstones = |gauge: &MetricGaugeEntry| gauge.label("table") == Some("tombstones");
     let count = facts.metric_with_labels("weft_catalog_rows", is_tombstones)?;
     Ok(if count > TOMBSTONES_MAX {
         CheckVerdict::warning(format!(
@@ -567,9 +550,9 @@ fn tombstones(facts: &CheckFacts) -> CheckResult {
 }
 
 fn snapshots(facts: &CheckFacts) -> CheckResult {
-    let about = facts.response(SELF)?;
-    let is_packaged = about["DebugConfig"]["DataDir"] == PACKAGED_DATA_DIR;
-    if about["Config"]["Server"] != true || !is_packaged {
+    let agent = facts.agent()?;
+    let is_packaged = agent.debug_config.data_dir == PACKAGED_DATA_DIR;
+    if !agent.config.server || !is_packaged {
         return Err(CheckVerdict::skipped(
             "this is not a server that was installed from a package",
         ));
@@ -579,7 +562,7 @@ fn snapshots(facts: &CheckFacts) -> CheckResult {
         suffix: ".snap".to_owned(),
     })?;
     let newest = newest.as_ref().map_err(CheckVerdict::skipped)?;
-    let Some(saved) = newest.as_u64() else {
+    let LocalTestOutput::ModifiedAt { millis: saved } = *newest else {
         return Ok(CheckVerdict::warning(format!(
             "there is no snapshot in {BACKUP_DIR}"
         )));
@@ -616,6 +599,6 @@ fn calls(facts: &CheckFacts) -> CheckResult {
         "{percent} % of the agent's requests to the servers got no response in the last minute"
     ));
     Ok(CheckVerdict::Warning(vec![
-        problem.suspecting("node", &facts.node_name()?),
+        problem.suspecting("node", facts.node_name()?),
     ]))
 }

@@ -4,15 +4,15 @@ pub(crate) mod changes;
 
 use std::collections::BTreeSet;
 
+use weft_api::health::HealthCheckEntry;
+use weft_api::overview::CatalogOverviewResponse;
 use weft_base::ShellCommand;
 use weft_proto::migration::AGENT_CHECK;
 use weft_proto::service_name::ServiceName;
 
-use self::changes::{CheckTimelines, HealthCheckRow, RESTART_TIME, parse, removals};
+use self::changes::{CheckTimelines, RESTART_TIME, change_age, is_stopping, removals};
 use super::diagnostic_check::DiagnosticCheck;
-use super::facts::{
-    AgentCheck, CRITICAL_CHECKS, CheckFacts, ENTRIES, INSTANCES, LATER_OVERVIEW, OVERVIEW,
-};
+use super::facts::{AgentCheck, CheckFacts};
 use super::verdict::{
     CheckProblem, CheckResult, CheckVerdict, fail_if_marked, pass_if_no_problems,
 };
@@ -64,17 +64,15 @@ pub(crate) const CLUSTER_CHECKS: &[AgentCheck] = &[
 pub(crate) fn services_without_instances(
     facts: &CheckFacts,
 ) -> Result<BTreeSet<&str>, CheckVerdict> {
-    facts.response(OVERVIEW).map(unhealthy_names)
+    facts.overview().map(unhealthy_names)
 }
 
-fn unhealthy_names(overview: &serde_json::Value) -> BTreeSet<&str> {
-    let services = overview["Services"].as_array();
-    let down = services.into_iter().flatten().filter(|service| {
-        let number = |name: &str| service[name].as_u64().unwrap_or_default();
-        number("Total") > 0 && number("Critical") == number("Total")
-    });
-    let down: BTreeSet<&str> = down
-        .filter_map(|service| service["Name"].as_str())
+fn unhealthy_names(overview: &CatalogOverviewResponse) -> BTreeSet<&str> {
+    let down: BTreeSet<&str> = overview
+        .services
+        .iter()
+        .filter(|service| service.total > 0 && service.critical == service.total)
+        .map(|service| service.name.as_str())
         .collect();
     let is_sidecar = |name: &str| {
         let service = name.strip_suffix(SIDECAR_SUFFIX);
@@ -90,7 +88,7 @@ fn unhealthy_names(overview: &serde_json::Value) -> BTreeSet<&str> {
 struct UnhealthyService<'a> {
     name: &'a str,
     /// For each instance, the critical checks of the instance and its node. Empty if the instances could not be read.
-    instances: Vec<Vec<HealthCheckRow>>,
+    instances: Vec<Vec<&'a HealthCheckEntry>>,
     /// True if the service's last instance was deregistered after the catalog overview was read.
     is_removed: bool,
 }
@@ -99,17 +97,16 @@ impl<'a> UnhealthyService<'a> {
     fn read_all(facts: &'a CheckFacts) -> Result<Vec<Self>, CheckVerdict> {
         let names = services_without_instances(facts)?.into_iter().enumerate();
         let services = names.map(|(position, name)| {
-            let rows = (position < EXAMINED_MAX).then(|| facts.rows(&format!("{INSTANCES}{name}")));
+            let rows = (position < EXAMINED_MAX).then(|| facts.instances(name));
             let rows = rows.and_then(Result::ok);
             // The list is also empty if the token may not read the instances.
-            let is_removed = rows.as_ref().is_some_and(Vec::is_empty)
+            let is_removed = rows.is_some_and(<[_]>::is_empty)
                 && facts
-                    .response(LATER_OVERVIEW)
+                    .later_overview()
                     .is_ok_and(|later| !unhealthy_names(later).contains(name));
-            let instances = rows.into_iter().flatten().filter_map(|row| {
-                let mut checks: Vec<HealthCheckRow> = parse(&row["Checks"]).ok()?;
-                checks.retain(|check| check.status == "critical");
-                Some(checks)
+            let instances = rows.into_iter().flatten().map(|instance| {
+                let checks = instance.checks.iter();
+                checks.filter(|check| check.status == "critical").collect()
             });
             Self {
                 name,
@@ -122,7 +119,7 @@ impl<'a> UnhealthyService<'a> {
 
     /// Returns `true` if every instance is starting or draining, or has recovered or been deregistered since the
     /// catalog overview was read.
-    fn is_being_deployed(&self, facts: &CheckFacts, timelines: &CheckTimelines) -> bool {
+    fn is_being_deployed(&self, facts: &CheckFacts, timelines: &CheckTimelines<'_>) -> bool {
         (self.is_removed || !self.instances.is_empty())
             && self.instances.iter().all(|checks| {
                 checks
@@ -135,11 +132,12 @@ impl<'a> UnhealthyService<'a> {
     }
 
     /// Returns one of the maintenance checks if an operator has put all instances into maintenance mode.
-    fn maintenance(&self) -> Option<&HealthCheckRow> {
+    fn maintenance(&self) -> Option<&HealthCheckEntry> {
         let found = self.instances.iter().map(|checks| {
             checks
                 .iter()
-                .find(|check| check.is_maintenance() && !check.is_stopping())
+                .copied()
+                .find(|check| check.is_maintenance() && !is_stopping(check))
         });
         found.collect::<Option<Vec<_>>>()?.pop()
     }
@@ -159,7 +157,7 @@ pub(crate) fn is_being_deployed(facts: &CheckFacts, name: &str) -> bool {
         Some(service) => service.is_being_deployed(facts, &timelines),
         None => removals
             .get(&name.to_ascii_lowercase())
-            .is_some_and(|removal| removal.age(facts) < RESTART_TIME),
+            .is_some_and(|removal| change_age(facts, removal) < RESTART_TIME),
     }
 }
 
@@ -171,11 +169,10 @@ fn healthy(facts: &CheckFacts) -> CheckResult {
     });
     // Treat an unhealthy gateway as a failure rather than a warning, because no metric counts the client requests that
     // it misses.
-    let entries = facts.rows(ENTRIES).unwrap_or_default();
+    let entries = facts.entries().unwrap_or_default();
     let is_gateway = |name: &str| {
         entries.iter().any(|entry| {
-            entry["Name"] == name
-                && (entry["Kind"] == "api-gateway" || entry["Kind"] == "ingress-gateway")
+            entry.name == name && (entry.kind == "api-gateway" || entry.kind == "ingress-gateway")
         })
     };
     let problems = down.iter().map(|service| {
@@ -240,9 +237,9 @@ fn exceeded_timeout(output: &str) -> Option<&str> {
 
 fn timeouts(facts: &CheckFacts) -> CheckResult {
     let timelines = CheckTimelines::read(facts).unwrap_or_default();
-    let mut checks = HealthCheckRow::read_all(facts, CRITICAL_CHECKS)?;
+    let mut checks: Vec<_> = facts.critical_checks()?.iter().collect();
     checks.retain(|check| {
-        !check.is_alias() && !check.is_stopping() && !timelines.is_starting(facts, check)
+        !check.is_alias() && !is_stopping(check) && !timelines.is_starting(facts, check)
     });
     let late = checks.iter().filter_map(|check| {
         let text = format!("timed out after {}", exceeded_timeout(&check.output)?);
@@ -255,7 +252,7 @@ fn timeouts(facts: &CheckFacts) -> CheckResult {
 }
 
 /// Builds the problem for a health check that belongs to `service` or to a node.
-fn check_problem(check: &HealthCheckRow, service: &str, text: &str) -> CheckProblem {
+fn check_problem(check: &HealthCheckEntry, service: &str, text: &str) -> CheckProblem {
     let name = &check.name;
     let node = &check.node;
     let problem = if check.service_name.is_empty() {
@@ -273,7 +270,7 @@ fn flapping(facts: &CheckFacts) -> CheckResult {
     let timelines = CheckTimelines::read(facts)?;
     let checks = timelines
         .flapping(facts)
-        .filter(|one| one.check.id != AGENT_CHECK && one.recoveries >= RECOVERIES_MIN);
+        .filter(|one| one.check.check_id != AGENT_CHECK && one.recoveries >= RECOVERIES_MIN);
     pass_if_no_problems(
         checks.map(|one| check_problem(one.check, one.owner, &one.describe())),
         CheckVerdict::Warning,

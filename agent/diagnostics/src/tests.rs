@@ -10,6 +10,7 @@ mod gossip;
 mod harmless;
 mod healthy;
 mod limits;
+mod malformed;
 mod mesh;
 mod runs;
 mod servers;
@@ -25,6 +26,7 @@ use weft_proto::ids::UnixMillis;
 use super::facts::{self, CheckFacts, CheckScope};
 use super::groups::{GROUPS, check_descriptions};
 use super::local_test::LocalTest;
+use super::paths;
 use super::verdict::CheckVerdict;
 
 /// Fixed current time for the tests: 2026-06-01T00:00:00Z.
@@ -56,7 +58,7 @@ fn healthy_facts() -> CheckFacts {
     facts.is_complete = true;
     let responses = healthy::responses().into_iter();
     facts.responses = responses
-        .map(|(path, response)| (path.to_owned(), Ok(response)))
+        .map(|(path, response)| (path.to_owned(), Ok(response.into())))
         .collect();
     let tests = healthy::tests().into_iter();
     facts.tests = tests.map(|(test, result)| (test, Ok(result))).collect();
@@ -79,18 +81,26 @@ fn reporting(facts: &CheckFacts) -> Vec<&'static str> {
 
 /// Returns a mutable reference to the response for `path`.
 fn at<'a>(facts: &'a mut CheckFacts, path: &str) -> &'a mut Value {
-    facts.responses.get_mut(path).unwrap().as_mut().unwrap()
+    facts
+        .responses
+        .get_mut(path)
+        .unwrap()
+        .as_mut()
+        .unwrap()
+        .json_mut()
 }
 
 /// Copies the current response for `earlier` to the path `later`.
 fn repeat(facts: &mut CheckFacts, earlier: &str, later: &str) {
     let response = at(facts, earlier).clone();
-    facts.responses.insert(later.to_owned(), Ok(response));
+    facts
+        .responses
+        .insert(later.to_owned(), Ok(response.into()));
 }
 
 /// Sets the value of a gauge.
 fn set_gauge(facts: &mut CheckFacts, name: &str, value: i64) {
-    let gauges = at(facts, facts::METRICS)["Gauges"].as_array_mut().unwrap();
+    let gauges = at(facts, paths::METRICS)["Gauges"].as_array_mut().unwrap();
     let gauge = gauges.iter_mut().find(|one| one["Name"] == name).unwrap();
     gauge["Value"] = value.into();
 }
@@ -103,7 +113,7 @@ fn counted(facts: &mut CheckFacts, name: &str, labels: Value, count: u32) {
 /// Adds the increases of a counter, newest first.
 fn add_increases(facts: &mut CheckFacts, name: &str, labels: Value, increases: &[u32]) {
     let counter = json!({"Series": {"Name": name, "Labels": labels}, "Increases": increases});
-    at(facts, facts::HISTORY)["Counters"]
+    at(facts, paths::HISTORY)["Counters"]
         .as_array_mut()
         .unwrap()
         .push(counter);
@@ -219,13 +229,15 @@ fn every_ineffective_setting_is_reported() {
     let mut entries: Vec<Value> = (0..9)
         .map(|n| {
             let services = json!([{"Name": "a", "SDS": {"ClusterName": "c"}}]);
-            json!({"Kind": "terminating-gateway", "Name": format!("p{n}"), "ModifyIndex": 9, "Services": services})
+            let name = format!("p{n}");
+            json!({"Kind": "terminating-gateway", "Name": name, "ModifyIndex": 9,
+                   "Services": services})
         })
         .collect();
     entries.push(json!({"Kind": "service-defaults", "Name": "web", "ExternalSNI": "a", "Expose": {"Checks": true}}));
     entries.push(json!({"Kind": "service-resolver", "Name": "api", "Redirect": {"Service": "web", "Datacenter": "dc1"}}));
     entries.push(json!({"Kind": "of a newer version", "Name": "x"}));
-    *at(&mut facts, facts::ENTRIES) = entries.into();
+    *at(&mut facts, paths::ENTRIES) = entries.into();
     let mut verdicts = verdicts(&facts).into_iter();
     let settings = verdicts.find(|(id, _)| *id == "mesh.settings");
     let Some((_, CheckVerdict::Warning(named))) = settings else {
@@ -248,10 +260,10 @@ fn every_ineffective_setting_is_reported() {
 fn calls_check_is_critical_when_no_request_succeeds() {
     let verdict = |last_success_ago: u64| {
         let mut facts = healthy_facts();
-        let call = &mut at(&mut facts, facts::TRAFFIC)["Calls"][0];
+        let call = &mut at(&mut facts, paths::TRAFFIC)["Calls"][0];
         call["LastSuccessMillis"] = (NOW.get() - last_success_ago).into();
         let failure = json!({"AtMillis": NOW.get() - 2_000, "Source": call["Source"], "Destination": call["Destination"], "Skipped": 2, "Cause": "the application answered with status 500"});
-        at(&mut facts, facts::REFUSALS)["Refusals"] = vec![failure].into();
+        at(&mut facts, paths::REFUSALS)["Refusals"] = vec![failure].into();
         verdicts(&facts)
             .into_iter()
             .find(|(id, _)| *id == "calls.failing")

@@ -3,17 +3,6 @@
 use std::fmt::Display;
 use std::time::Duration;
 
-use serde_json::Value;
-
-/// Formats a JSON field: strings without quotes, other values as JSON, and a missing or null field as an empty string.
-pub(crate) fn field_text(value: &Value, name: &str) -> String {
-    match value.get(name) {
-        Some(Value::String(text)) => text.clone(),
-        None | Some(Value::Null) => String::new(),
-        Some(other) => other.to_string(),
-    }
-}
-
 /// Formats a duration in its largest unit, rounded down: `40 s`, `12 min`, `3 h`, `5 days`.
 pub(crate) fn rounded_duration(time: Duration) -> String {
     let seconds = time.as_secs();
@@ -70,12 +59,5 @@ mod tests {
         ] {
             assert_eq!(rounded_duration(Duration::from_secs(seconds)), text);
         }
-    }
-
-    #[test]
-    fn field_text_formats_strings_without_quotes() {
-        let value = serde_json::json!({"a": "x", "b": 3, "c": null});
-        let texts = ["a", "b", "c", "d"].map(|name| field_text(&value, name));
-        assert_eq!(texts, ["x", "3", "", ""]);
     }
 }

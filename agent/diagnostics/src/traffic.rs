@@ -5,10 +5,11 @@ pub(crate) mod anomalies;
 pub(crate) mod gone_services;
 mod recent_call;
 
+use weft_api::anomalies::AnomalyEntry;
 use weft_base::{ShellCommand, counted};
 use weft_proto::traffic_names::{OUTSIDE, UNKNOWN_DESTINATION, is_service};
 
-use self::anomalies::ReportedAnomaly;
+use self::anomalies::with_change;
 use self::recent_call::{FailedRequest, RecentCall};
 use super::diagnostic_check::DiagnosticCheck;
 use super::facts::{AgentCheck, CheckFacts};
@@ -144,7 +145,10 @@ fn call_problem(
 
 fn failing(facts: &CheckFacts) -> CheckResult {
     let calls = RecentCall::all(facts);
-    let anomalies = ReportedAnomaly::all(facts).unwrap_or_default();
+    let anomalies = facts
+        .anomalies()
+        .map(|found| found.anomalies.as_slice())
+        .unwrap_or_default();
     let calls = calls?;
     fail_if_marked(calls.iter().filter(|call| is_failing(call)).map(|call| {
         let share = if call.always_fails() {
@@ -167,10 +171,10 @@ fn failing(facts: &CheckFacts) -> CheckResult {
             .iter()
             .find(|one| one.source == call.source && one.destination == call.destination)
         {
-            text = anomaly.with_change(&text);
+            text = with_change(anomaly, &text);
         }
         if sample.is_some_and(|sample| sample.reason.is_empty()) {
-            text += &denied_dependency(&call.destination, &calls, &anomalies);
+            text += &denied_dependency(&call.destination, &calls, anomalies);
         }
         (
             call.always_fails() || call.mostly_fails(),
@@ -181,7 +185,7 @@ fn failing(facts: &CheckFacts) -> CheckResult {
 
 /// Returns a message suffix if a new deny intention blocks one of the upstream calls of `service`, or an empty string
 /// otherwise. An explicit deny is not a finding, but it can explain why `service` returns errors.
-fn denied_dependency(service: &str, calls: &[RecentCall], anomalies: &[ReportedAnomaly]) -> String {
+fn denied_dependency(service: &str, calls: &[RecentCall], anomalies: &[AnomalyEntry]) -> String {
     let mut denied = calls
         .iter()
         .filter(|call| call.is_denied_on_purpose && call.source == service);
@@ -189,10 +193,13 @@ fn denied_dependency(service: &str, calls: &[RecentCall], anomalies: &[ReportedA
         let anomaly = anomalies
             .iter()
             .find(|one| one.source == service && one.destination == call.destination)?;
-        Some(anomaly.with_change(&format!(
-            "; an intention now denies calls from {}",
-            describe_call(call)
-        )))
+        Some(with_change(
+            anomaly,
+            &format!(
+                "; an intention now denies calls from {}",
+                describe_call(call)
+            ),
+        ))
     });
     text.unwrap_or_default()
 }

@@ -3,8 +3,8 @@
 use weft_base::counted;
 
 use super::diagnostic_check::DiagnosticCheck;
-use super::facts::{AgentCheck, CheckFacts, VIEWS};
-use super::text::{field_text, listed};
+use super::facts::{AgentCheck, CheckFacts};
+use super::text::listed;
 use super::verdict::{CheckProblem, CheckResult, CheckVerdict, pass_if_empty};
 
 pub(crate) const CHECKS: &[AgentCheck] = &[
@@ -25,16 +25,12 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
         condition: "no server refuses a view",
         hint: "see weft views; give the agent's token the missing permission, or upgrade a server that does not know the kind of view",
         evaluate: |facts| {
-            let refused = facts.rows(VIEWS)?.into_iter();
-            let refused =
-                refused.filter(|view| view["Refused"].as_str().is_some_and(|why| !why.is_empty()));
+            let refused = facts.views()?.iter();
+            let refused = refused.filter(|view| !view.refused.is_empty());
             let refused = refused.map(|view| {
-                let kind = field_text(view, "Kind");
-                let name = field_text(view, "Name");
-                format!(
-                    "a server refuses the view {kind} {name}: {}",
-                    field_text(view, "Refused")
-                )
+                let kind = &view.kind;
+                let name = &view.name;
+                format!("a server refuses the view {kind} {name}: {}", view.refused)
             });
             pass_if_empty(refused.collect(), CheckVerdict::Warning)
         },
@@ -74,20 +70,17 @@ fn served(facts: &CheckFacts) -> CheckResult {
         "no server has updated the views for {seconds:.0} s"
     ));
     Ok(CheckVerdict::Failed(vec![
-        problem.suspecting("node", &facts.node_name()?),
+        problem.suspecting("node", facts.node_name()?),
     ]))
 }
 
 /// Warns about stale views. They are reported as a single problem, because they share a cause.
 fn current(facts: &CheckFacts) -> CheckResult {
-    let stale = facts
-        .rows(VIEWS)?
-        .into_iter()
-        .filter(|view| view["State"] == "stale");
+    let stale = facts.views()?.iter().filter(|view| view.state == "stale");
     let stale: Vec<_> = stale
         .map(|view| {
-            let name = format!("{} {}", field_text(view, "Kind"), field_text(view, "Name"));
-            format!("{} ({} old)", name.trim_end(), field_text(view, "Age"))
+            let name = format!("{} {}", view.kind, view.name);
+            format!("{} ({} old)", name.trim_end(), view.age)
         })
         .collect();
     if stale.is_empty() {
@@ -109,7 +102,7 @@ fn current(facts: &CheckFacts) -> CheckResult {
         listed(&stale)
     ));
     Ok(CheckVerdict::Warning(vec![
-        problem.suspecting("node", &facts.node_name()?),
+        problem.suspecting("node", facts.node_name()?),
     ]))
 }
 

@@ -3,6 +3,8 @@
 //! The records are also used as request bodies. They omit empty fields, and preserve unknown fields so that an update
 //! does not drop them. See [`round_trip`](crate::round_trip).
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -230,6 +232,25 @@ pub fn template_name_variable(variables: &Value) -> String {
     }
     let known = KnownTemplateVariables::deserialize(variables);
     known.unwrap_or_default().name
+}
+
+/// The response of `/v1/acl/auth-method/NAME`, with the settings that determine how login tokens are read.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct AclAuthMethodOutline {
+    pub name: String,
+    pub config: AuthMethodConfigOutline,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct AuthMethodConfigOutline {
+    /// URL of the issuer's key set. Empty if the keys come from another source.
+    #[serde(rename = "JWKSURL")]
+    pub key_set_url: String,
+    /// Variable names, keyed by claim. The values are returned as the user wrote them, so they may also be numbers or
+    /// booleans.
+    pub claim_mappings: BTreeMap<String, Value>,
 }
 
 /// The response of `/v1/acl/token/ID?expanded=true`.

@@ -4,14 +4,21 @@
 
 use std::collections::BTreeMap;
 
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer};
 
 /// The response of `/v1/connect/ca/roots`.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct MeshRootsResponse {
     pub trust_domain: String,
+    #[serde(deserialize_with = "known_roots")]
     pub roots: Vec<MeshRootEntry>,
+}
+
+/// Deserializes a list of roots, skipping `null` items. An agent writes `null` for a certificate that it cannot parse.
+fn known_roots<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<MeshRootEntry>, D::Error> {
+    let roots = Vec::<Option<MeshRootEntry>>::deserialize(deserializer)?;
+    Ok(roots.into_iter().flatten().collect())
 }
 
 /// A root certificate of the mesh.
@@ -57,6 +64,8 @@ pub struct CaProviderResponse {
     /// Reason ID; empty if the provider can sign certificates.
     pub reason: String,
     pub problem: String,
+    /// Expiry time of the provider's token. Set only if the token cannot be renewed.
+    pub token_expires: Option<String>,
 }
 
 /// The response to a CA rotation, certificate cut-off or root retirement request.

@@ -43,6 +43,10 @@ pub struct ProxyDestinationEntry {
     pub destination_service_name: String,
     #[serde(rename = "DestinationServiceID")]
     pub destination_service_id: String,
+    /// Address of the application. Empty means `127.0.0.1`.
+    pub local_service_address: String,
+    /// Port of the application, or 0 if the application has no port.
+    pub local_service_port: i64,
 }
 
 /// The response of `/v1/catalog/node/NAME`.

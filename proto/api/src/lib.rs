@@ -1,4 +1,4 @@
-//! Response types for clients of the HTTP API.
+//! Response types of the HTTP API, shared by the agent's handlers and by clients.
 //!
 //! These types must also decode responses from older agents and from Consul, so they follow three rules:
 //!
@@ -7,36 +7,50 @@
 //! - Unknown fields are ignored, and enumerations that a newer agent may extend are represented as a `String`.
 //! - Responses are read with [`decode`], which treats `null` as an absent field.
 //!
-//! Each type contains only the fields that clients need. To print a response or send it back, keep the original JSON.
+//! A type that a handler serializes contains every field of the response. The other types
+//! contain only the fields that clients need. Where the diagnostics read such a type, a contract test in `weft-http`
+//! compares it with the handler's output.
+//!
+//! To print a response or send it back, keep the original JSON.
 
 pub mod acl;
 pub mod acme;
 pub mod agent_self;
+pub mod anomalies;
 pub mod ca;
 pub mod canary;
 pub mod catalog;
 pub mod changes;
 pub mod config_entries;
+pub mod config_outline;
+pub mod containers;
 pub mod coordinates;
 mod decoding;
 pub mod discovery_chain;
 pub mod events;
 pub mod explain;
+pub mod findings;
 pub mod health;
+pub mod history;
+pub mod host;
 pub mod intentions;
 pub mod join_tokens;
 pub mod keyring;
 pub mod kv;
 pub mod members;
+pub mod metrics;
 pub mod namespaces;
 pub mod observation;
 pub mod operator;
+pub mod overview;
+pub mod own_tokens;
 pub mod peering;
 pub mod proxies;
 pub mod round_trip;
 pub mod sessions;
 pub mod tap;
 pub mod traffic;
+pub mod upgrade;
 pub mod views;
 
 pub use decoding::{ResponseDecodeError, decode};

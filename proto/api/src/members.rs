@@ -30,6 +30,16 @@ impl GossipMemberEntry {
         }
     }
 
+    #[must_use]
+    pub fn is_alive(&self) -> bool {
+        self.status_name() == "alive"
+    }
+
+    #[must_use]
+    pub fn has_failed(&self) -> bool {
+        self.status_name() == "failed"
+    }
+
     /// Returns the value of a tag, or an empty string if the tag is not set.
     #[must_use]
     pub fn tag(&self, name: &str) -> &str {
@@ -54,14 +64,19 @@ impl GossipMemberEntry {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct MemberProbeDetails {
+    /// Time since the member's status last changed.
     pub since: Option<String>,
+    pub incarnation: Option<u64>,
+    /// Number of times that the member has refuted a suspicion.
+    pub refutations: u64,
     pub suspected: bool,
     pub accused_by: Vec<MemberAccusation>,
     pub probed_ago: Option<String>,
     pub answered: Option<bool>,
+    /// Number of consecutive probes without a response. Agents of version 0.1 omit this field.
+    pub missed_probes: Option<u64>,
     #[serde(rename = "RTT")]
     pub round_trip_time: Option<String>,
-    pub incarnation: Option<u64>,
     /// Negative if the member's clock is behind.
     pub clock_ahead: Option<String>,
     /// Other addresses that claim the member's name.

@@ -15,6 +15,8 @@ pub struct ObservationCoverage {
 pub struct ReportingNodes {
     pub expected: u64,
     pub missing: Vec<String>,
+    /// Nodes that are still running their diagnostics.
+    pub pending: Vec<String>,
 }
 
 /// A server that did not return the reports of its agents.

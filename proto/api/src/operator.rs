@@ -51,17 +51,20 @@ pub struct AutopilotServerEntry {
     pub id: String,
     pub name: String,
     pub address: String,
-    /// The role in Raft, such as `leader` or `voter`.
-    pub status: String,
     /// The status in the gossip pool, such as `alive`.
     pub node_status: String,
     pub version: String,
-    pub healthy: bool,
     /// Time since the last contact with the leader, as a duration string such as `12ms`.
     pub last_contact: String,
     pub last_term: u64,
     pub last_index: u64,
+    pub healthy: bool,
+    /// Empty until a newly elected leader has checked the server.
     pub stable_since: String,
+    /// The role in Raft, such as `leader` or `voter`.
+    pub status: String,
+    /// `voter`, `non-voter` or `read-replica`.
+    pub node_type: String,
 }
 
 /// The response of `/v1/operator/autopilot/configuration`.

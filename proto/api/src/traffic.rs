@@ -69,17 +69,21 @@ pub struct ClusterCallEntry {
     pub destination: String,
     /// Number of requests, or of connections if the destination does not use HTTP.
     pub requests: u64,
-    pub per_second: f64,
     pub failures: u64,
     /// Number of requests denied by an intention.
     pub refusals: u64,
-    pub retries: u64,
     #[serde(rename = "UsesHTTP")]
     pub uses_http: bool,
+    /// Time of the last successful request. 0 for plain TCP connections and for callers without a weft proxy.
+    pub last_success_millis: u64,
+    pub per_second: f64,
     pub p50_millis: f64,
     pub p95_millis: f64,
     pub p99_millis: f64,
+    pub retries: u64,
     pub bytes_per_second: f64,
     /// Counts by reason id.
     pub reasons: BTreeMap<String, u64>,
+    /// Number of requests, failures and refusals in each step, oldest first.
+    pub series: Vec<[u64; 3]>,
 }

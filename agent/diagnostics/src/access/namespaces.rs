@@ -1,16 +1,14 @@
 //! Checks for ACL records that are intended to restrict access by namespace but have no such effect.
 
 use serde_json::Value;
+use weft_api::acl::AclBindingRuleRecord;
 use weft_config::acl_rules;
 use weft_proto::service_name::ServiceName;
 use weft_proto::v1::{AclRuleAccess, AclRuleResource};
 
 use super::require_acls;
 use crate::diagnostic_check::DiagnosticCheck;
-use crate::facts::{
-    AUTH_METHOD, AUTH_METHODS, AgentCheck, BINDING_RULES, CheckFacts, NAMESPACES, POLICIES, POLICY,
-};
-use crate::text::field_text;
+use crate::facts::{AgentCheck, CheckFacts};
 use crate::verdict::{CheckResult, CheckVerdict, pass_if_empty};
 
 /// Common names of the variable that provides the namespace in Consul's `NamespaceRules`. Nomad's setup uses
@@ -39,22 +37,22 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
 /// mapping is stored.
 fn login_namespace(facts: &CheckFacts) -> CheckResult {
     require_acls(facts)?;
-    let rules = facts.rows(BINDING_RULES);
-    let methods = facts.rows(AUTH_METHODS)?.into_iter();
+    let rules = facts.binding_rules();
+    let methods = facts.auth_methods()?.iter();
     // Collect before using `?`, so that all auth methods are requested concurrently.
     let methods: Vec<_> = methods
-        .map(|method| facts.response(&format!("{AUTH_METHOD}{}", field_text(method, "Name"))))
+        .map(|method| facts.auth_method(&method.name))
         .collect();
     let rules = rules?;
     let mut problems = Vec::new();
     for method in methods {
         let method = method?;
-        let name = field_text(method, "Name");
-        let own: Vec<_> = (rules.iter().copied())
-            .filter(|rule| field_text(rule, "AuthMethod").eq_ignore_ascii_case(&name))
+        let name = &method.name;
+        let own: Vec<_> = rules
+            .iter()
+            .filter(|rule| rule.auth_method.eq_ignore_ascii_case(name))
             .collect();
-        let mappings = method["Config"]["ClaimMappings"].as_object();
-        let variables = mappings.into_iter().flat_map(|all| all.values());
+        let variables = method.config.claim_mappings.values();
         let unused = variables.filter_map(Value::as_str).filter(|variable| {
             NAMESPACE_VARIABLES.contains(variable)
                 && !own.is_empty()
@@ -70,15 +68,11 @@ fn login_namespace(facts: &CheckFacts) -> CheckResult {
     pass_if_empty(problems, CheckVerdict::Warning)
 }
 
-fn uses_variable(rule: &Value, variable: &str) -> bool {
-    let texts = [
-        &rule["Selector"],
-        &rule["BindName"],
-        &rule["BindVars"]["Name"],
-    ];
-    let mut words = texts
+fn uses_variable(rule: &AclBindingRuleRecord, variable: &str) -> bool {
+    // Users define the template variables, so they have no type in `weft_api`.
+    let template_name = rule.bind_vars["Name"].as_str().unwrap_or_default();
+    let mut words = [rule.selector.as_str(), &rule.bind_name, template_name]
         .into_iter()
-        .filter_map(Value::as_str)
         .flat_map(|text| text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_' && c != '.'));
     words.any(|word| word.strip_prefix("value.") == Some(variable))
 }
@@ -89,30 +83,28 @@ fn uses_variable(rule: &Value, variable: &str) -> bool {
 /// there is a namespace `shop`.
 fn namespace_rules(facts: &CheckFacts) -> CheckResult {
     require_acls(facts)?;
-    let namespaces = facts.rows(NAMESPACES)?;
+    let namespaces = facts.namespaces()?;
     if namespaces.len() < 2 {
         return Ok(CheckVerdict::passed());
     }
     let is_in_namespace = |label: &str| {
         let name = ServiceName::parse(label);
-        let mut names = namespaces.iter().map(|row| field_text(row, "Name"));
-        !name.is_in_default() && names.any(|namespace| name.is_in(&namespace))
+        let mut names = namespaces.iter().map(|namespace| &namespace.name);
+        !name.is_in_default() && names.any(|namespace| name.is_in(namespace))
     };
-    let policies = facts.rows(POLICIES)?.into_iter();
-    let policies: Vec<_> = policies
-        .map(|policy| facts.response(&format!("{POLICY}{}", field_text(policy, "ID"))))
-        .collect();
+    let policies = facts.policies()?.iter();
+    let policies: Vec<_> = policies.map(|policy| facts.policy(&policy.id)).collect();
     let mut problems = Vec::new();
     for policy in policies {
         let policy = policy?;
-        let rules = acl_rules::parse(&field_text(policy, "Rules")).unwrap_or_default();
+        let rules = acl_rules::parse(&policy.rules).unwrap_or_default();
         let without_effect = rules.iter().filter(|rule| {
             rule.resource() == AclRuleResource::Service
                 && rule.access() != AclRuleAccess::Write
                 && is_in_namespace(&rule.label)
         });
         problems.extend(without_effect.map(|rule| {
-            let name = field_text(policy, "Name");
+            let name = &policy.name;
             format!(
                 "the rule for {:?} in the policy {name} has no effect",
                 rule.label

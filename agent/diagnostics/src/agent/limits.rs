@@ -21,13 +21,12 @@ fn nearly_reached(facts: &CheckFacts) -> CheckResult {
     // Skip the check on older agents that do not export this metric.
     facts.metric("weft_limit_used")?;
     let problems = facts.gauges("weft_limit_used")?.filter_map(|gauge| {
-        let labels = &gauge["Labels"];
-        let used = gauge["Value"].as_f64()?;
+        let used = gauge.value?;
         let max = facts
-            .metric_with_labels("weft_limit_max", |other| other == labels)
+            .metric_with_labels("weft_limit_max", |other| other.labels == gauge.labels)
             .ok()?;
-        let name = labels["limit"].as_str()?;
-        let subject = labels["subject"].as_str().unwrap_or_default();
+        let name = gauge.label("limit")?;
+        let subject = gauge.label("subject").unwrap_or_default();
         (max > 0.0 && used * 100.0 >= max * USED_MAX_PERCENT)
             .then(|| problem(name, subject, used, max))
     });

@@ -2,12 +2,9 @@
 
 use std::time::Duration;
 
-use serde_json::Value;
-
-use super::{ALIVE, member_duration};
-use crate::facts::{CheckFacts, MEMBERS};
+use crate::facts::CheckFacts;
+use crate::members::{is_live_server, status_age};
 use crate::metrics::history::REFUSED_GOSSIP;
-use crate::text::field_text;
 use crate::verdict::{CheckProblem, CheckResult, CheckVerdict, pass_if_no_problems};
 
 /// Period within which an agent retries a failed join.
@@ -40,37 +37,31 @@ pub(super) const OTHER_DATACENTER: GossipFault = GossipFault {
 
 pub(super) fn refused(facts: &CheckFacts, fault: &GossipFault) -> CheckResult {
     let events = facts.events(REFUSED_GOSSIP);
-    let members = facts.rows(MEMBERS);
+    let members = facts.members();
     let events = events?;
     let members = members?;
     let own_name = facts.node_name()?;
-    let is_alive = |member: &&Value| member["Status"] == ALIVE;
-    let has_server = members
-        .iter()
-        .any(|member| is_alive(member) && member["Tags"]["role"] == "consul");
+    let has_server = members.iter().any(is_live_server);
     let senders = events
         .with("cause", |cause| cause == fault.cause)
         .by("sender")
         .into_iter();
     let senders = senders.filter(|(_, events)| events.occurred_within(RETRY_TIME));
     let problems = senders.filter_map(|(address, events)| {
-        let at_address = members.iter().copied().filter(|member| {
-            member["Addr"] == address.as_str() && member["Name"] != own_name.as_str()
-        });
-        let (node, place) = match at_address.min_by_key(is_alive) {
+        let at_address = members
+            .iter()
+            .filter(|member| member.addr == address && member.name != own_name);
+        let (node, place) = match at_address.min_by_key(|member| member.is_alive()) {
             // If this agent sees no live server, it cannot decrypt the servers' messages and is itself the one with the
             // wrong key.
             _ if !has_server && fault.cause == UNKNOWN_KEY.cause => {
-                (own_name.clone(), String::new())
+                (own_name.to_owned(), String::new())
             }
             // The sender has joined successfully since its messages were dropped.
-            Some(member)
-                if is_alive(&member)
-                    && !events.occurred_within(member_duration(member, "Since")?) =>
-            {
+            Some(member) if member.is_alive() && !events.occurred_within(status_age(member)?) => {
                 return None;
             }
-            Some(member) => (field_text(member, "Name"), format!(" ({address})")),
+            Some(member) => (member.name.clone(), format!(" ({address})")),
             None if events.is_sustained() => (address, String::new()),
             // Ignore occasional packets from unknown addresses, such as port scans.
             None => return None,

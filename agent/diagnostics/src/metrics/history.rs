@@ -2,11 +2,10 @@
 //!
 //! Defines which counters are recorded and for how long. The agent reads the counters and drives the sampling.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::net::IpAddr;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
+use weft_api::history::{CounterSeries, RecentCounter};
 
 /// Interval at which the agent reads its counters.
 pub const SAMPLE_INTERVAL: Duration = Duration::from_secs(15);
@@ -60,48 +59,6 @@ const RARE: &[&str] = &[
     "weft_view_mismatches_total",
     "weft_watch_handler_runs_total",
 ];
-
-/// Facts that the agent derives by observing its state over time.
-#[derive(Debug, Default, Serialize, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-pub struct AgentHistory {
-    pub counters: Vec<RecentCounter>,
-    /// True if the agent has been running for less than one [`SAMPLE_INTERVAL`].
-    pub has_just_started: bool,
-    /// Ids of new instances with a health check that has not passed yet.
-    pub starting_instances: BTreeSet<String>,
-    /// True if no sync has failed since the agent's registrations were last in sync with the catalog.
-    pub is_sync_working: bool,
-    /// True if the system resolver has forwarded a query to the agent since the agent started.
-    pub resolver_has_forwarded: bool,
-    /// Changes to the host's IP addresses. `None` if the addresses cannot be read.
-    pub addresses: Option<MachineAddresses>,
-}
-
-#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct MachineAddresses {
-    /// Addresses that the agent advertises or listens on, and that the machine no longer has.
-    pub lost: BTreeSet<IpAddr>,
-    /// Current addresses that have probably replaced the lost addresses.
-    pub present: BTreeSet<IpAddr>,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct CounterSeries {
-    pub name: String,
-    pub labels: BTreeMap<String, String>,
-}
-
-/// A counter series that has increased recently.
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct RecentCounter {
-    pub series: CounterSeries,
-    /// The increase in each [`SAMPLE_INTERVAL`], starting with the current interval.
-    pub increases: Vec<f64>,
-}
 
 /// Values of counters since the agent started.
 pub type CounterTotals = BTreeMap<CounterSeries, f64>;

@@ -4,12 +4,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use serde::Deserialize;
-use serde::de::DeserializeOwned;
+use weft_api::changes::{ChangedInstanceRecord, RecentChangeEntry};
+use weft_api::health::HealthCheckEntry;
 use weft_base::counted;
 use weft_proto::service_name::ServiceName;
 
-use crate::facts::{CHECK_CHANGES, CheckFacts, SERVICE_CHANGES};
+use crate::facts::CheckFacts;
 use crate::metrics::history::START_PERIOD;
 use crate::verdict::CheckVerdict;
 
@@ -30,103 +30,35 @@ const STOPPING_MARKS: [&str; 3] = [
     "the container is stopping",
 ];
 
-/// A health check as returned by the API.
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-pub(crate) struct HealthCheckRow {
-    pub(crate) node: String,
-    #[serde(rename = "CheckID")]
-    pub(crate) id: String,
-    pub(crate) name: String,
-    pub(crate) namespace: String,
-    pub(crate) status: String,
-    pub(crate) notes: String,
-    pub(crate) output: String,
-    #[serde(rename = "ServiceID")]
-    pub(crate) service_id: String,
-    pub(crate) service_name: String,
-    #[serde(rename = "Type")]
-    pub(crate) kind: String,
-    create_index: u64,
-    modify_index: u64,
+type CheckChange = RecentChangeEntry<HealthCheckEntry>;
+type InstanceChange = RecentChangeEntry<ChangedInstanceRecord>;
+
+/// Returns `true` if the health check fails because its instance is stopping.
+pub(crate) fn is_stopping(check: &HealthCheckEntry) -> bool {
+    !check.is_passing()
+        && STOPPING_MARKS
+            .iter()
+            .any(|mark| check.notes.contains(mark) || check.output.contains(mark))
 }
 
-impl HealthCheckRow {
-    pub(crate) fn read_all(facts: &CheckFacts, path: &str) -> Result<Vec<Self>, CheckVerdict> {
-        facts.rows(path)?.into_iter().map(parse).collect()
-    }
-
-    pub(crate) fn is_passing(&self) -> bool {
-        self.status == "passing"
-    }
-
-    pub(crate) fn is_maintenance(&self) -> bool {
-        self.id == "_node_maintenance" || self.id.contains("_service_maintenance:")
-    }
-
-    /// Returns `true` for an alias check, which only mirrors the status of other checks.
-    pub(crate) fn is_alias(&self) -> bool {
-        self.kind == "alias"
-    }
-
-    pub(crate) fn is_stopping(&self) -> bool {
-        !self.is_passing()
-            && STOPPING_MARKS
-                .iter()
-                .any(|mark| self.notes.contains(mark) || self.output.contains(mark))
-    }
-
-    fn key(&self) -> [String; 3] {
-        // Some endpoints return IDs that already include the namespace.
-        let id = ServiceName::from_key(&self.namespace, &self.id);
-        [self.node.as_str(), id.namespace(), id.name()].map(str::to_owned)
-    }
+/// Returns the node, namespace and ID that identify a health check.
+fn check_key(check: &HealthCheckEntry) -> [String; 3] {
+    // Some endpoints return IDs that already include the namespace.
+    let id = ServiceName::from_key(&check.namespace, &check.check_id);
+    [check.node.as_str(), id.namespace(), id.name()].map(str::to_owned)
 }
 
-/// A change to a catalog record of type `R`.
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-pub(crate) struct ListedChange<R: Default> {
-    at_millis: u64,
-    /// The service name, or the node name for a node-level check.
-    pub(crate) name: String,
-    pub(crate) node: String,
-    /// Description of the token that made the change.
-    #[serde(rename = "Who")]
-    pub(crate) author: String,
-    pub(crate) before: Option<R>,
-    pub(crate) after: Option<R>,
-}
-
-impl<R: Default> ListedChange<R> {
-    pub(crate) fn age(&self, facts: &CheckFacts) -> Duration {
-        Duration::from_millis(facts.now.get().saturating_sub(self.at_millis))
-    }
-}
-
-pub(crate) fn parse<T: DeserializeOwned>(value: &serde_json::Value) -> Result<T, CheckVerdict> {
-    T::deserialize(value).map_err(|error| {
-        CheckVerdict::skipped(format!("unexpected response of the agent: {error}"))
-    })
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-pub(crate) struct ChangedInstance {
-    #[serde(rename = "ID")]
-    pub(crate) id: String,
+/// Returns the time since a catalog change.
+pub(crate) fn change_age<R>(facts: &CheckFacts, change: &RecentChangeEntry<R>) -> Duration {
+    Duration::from_millis(facts.now.get().saturating_sub(change.at_millis))
 }
 
 /// Returns the most recent instance deregistration for each service, keyed by lower-case service name.
 pub(crate) fn removals(
     facts: &CheckFacts,
-) -> Result<BTreeMap<String, ListedChange<ChangedInstance>>, CheckVerdict> {
-    let changes: Vec<ListedChange<ChangedInstance>> =
-        parse(&facts.response(SERVICE_CHANGES)?["Changes"])?;
-    let removals = changes
-        .into_iter()
-        .rev()
-        .filter(|change| change.after.is_none());
+) -> Result<BTreeMap<String, &InstanceChange>, CheckVerdict> {
+    let changes = facts.service_changes()?.changes.iter().rev();
+    let removals = changes.filter(|change| change.after.is_none());
     Ok(removals
         .map(|change| (change.name.to_ascii_lowercase(), change))
         .collect())
@@ -134,8 +66,8 @@ pub(crate) fn removals(
 
 /// The change history of each health check, newest first.
 #[derive(Default)]
-pub(crate) struct CheckTimelines {
-    by_check: BTreeMap<[String; 3], Vec<ListedChange<HealthCheckRow>>>,
+pub(crate) struct CheckTimelines<'f> {
+    by_check: BTreeMap<[String; 3], Vec<&'f CheckChange>>,
     /// Catalog index at which the changes were read. Health checks are fetched separately and may be newer.
     index: Option<u64>,
 }
@@ -144,7 +76,7 @@ pub(crate) struct CheckTimelines {
 pub(crate) struct FlappingCheck<'a> {
     /// Name of the service or node that the check belongs to.
     pub(crate) owner: &'a str,
-    pub(crate) check: &'a HealthCheckRow,
+    pub(crate) check: &'a HealthCheckEntry,
     pub(crate) recoveries: u32,
 }
 
@@ -157,19 +89,18 @@ impl FlappingCheck<'_> {
     }
 }
 
-impl CheckTimelines {
-    pub(crate) fn read(facts: &CheckFacts) -> Result<Self, CheckVerdict> {
-        let response = facts.response(CHECK_CHANGES)?;
-        let changes: Vec<ListedChange<HealthCheckRow>> = parse(&response["Changes"])?;
+impl<'f> CheckTimelines<'f> {
+    pub(crate) fn read(facts: &'f CheckFacts) -> Result<Self, CheckVerdict> {
+        let response = facts.check_changes()?;
         let mut timelines = Self {
             by_check: BTreeMap::new(),
-            index: response["Index"].as_u64(),
+            index: response.index,
         };
-        for change in changes {
+        for change in &response.changes {
             if let Some(check) = change.after.as_ref().or(change.before.as_ref()) {
                 timelines
                     .by_check
-                    .entry(check.key())
+                    .entry(check_key(check))
                     .or_default()
                     .push(change);
             }
@@ -177,8 +108,10 @@ impl CheckTimelines {
         Ok(timelines)
     }
 
-    fn of(&self, check: &HealthCheckRow) -> &[ListedChange<HealthCheckRow>] {
-        self.by_check.get(&check.key()).map_or(&[], Vec::as_slice)
+    fn of(&self, check: &HealthCheckEntry) -> &[&'f CheckChange] {
+        self.by_check
+            .get(&check_key(check))
+            .map_or(&[], Vec::as_slice)
     }
 
     fn ends_before(&self, index: u64) -> bool {
@@ -187,17 +120,17 @@ impl CheckTimelines {
 
     /// Returns `true` if a health check is new and has not passed yet. Its age is measured from the first registration,
     /// so that a crash loop is still reported.
-    pub(crate) fn is_starting(&self, facts: &CheckFacts, check: &HealthCheckRow) -> bool {
+    pub(crate) fn is_starting(&self, facts: &CheckFacts, check: &HealthCheckEntry) -> bool {
         let failing = self.of(check).iter().take_while(|change| {
             !change
                 .before
                 .iter()
                 .chain(&change.after)
-                .any(HealthCheckRow::is_passing)
+                .any(HealthCheckEntry::is_passing)
         });
         let ages = failing
             .filter(|change| change.before.is_none())
-            .map(|change| change.age(facts));
+            .map(|change| change_age(facts, change));
         !check.is_maintenance()
             && !check.service_id.is_empty()
             && ages.max().map_or_else(
@@ -207,11 +140,11 @@ impl CheckTimelines {
     }
 
     /// Returns `true` if a health check indicates that its instance recently started draining.
-    pub(crate) fn is_draining(&self, facts: &CheckFacts, check: &HealthCheckRow) -> bool {
+    pub(crate) fn is_draining(&self, facts: &CheckFacts, check: &HealthCheckEntry) -> bool {
         let newest = self.of(check).first();
-        check.is_stopping()
+        is_stopping(check)
             && (self.ends_before(check.modify_index)
-                || newest.is_some_and(|change| change.age(facts) < START_PERIOD))
+                || newest.is_some_and(|change| change_age(facts, change) < START_PERIOD))
     }
 
     /// Returns the health checks that are flapping. Failures during startup or shutdown, and changes before the latest
@@ -224,28 +157,28 @@ impl CheckTimelines {
             let newest = changes.first()?;
             let check = newest.after.as_ref().filter(|check| !check.is_alias())?;
             let recent = changes.iter().take_while(|change| {
-                change.before.is_some() && change.age(facts) < FLAPPING_PERIOD
+                change.before.is_some() && change_age(facts, change) < FLAPPING_PERIOD
             });
             let recovered = recent.skip_while(|change| {
                 !change
                     .after
                     .as_ref()
-                    .is_some_and(HealthCheckRow::is_passing)
+                    .is_some_and(HealthCheckEntry::is_passing)
             });
             let failures = recovered.filter(|change| {
                 change.after.as_ref().is_some_and(|after| {
-                    !after.is_stopping()
+                    !is_stopping(after)
                         && (after.status == "critical"
                             || change
                                 .before
                                 .as_ref()
-                                .is_some_and(HealthCheckRow::is_passing))
+                                .is_some_and(HealthCheckEntry::is_passing))
                 })
             });
-            let ages: Vec<Duration> = failures.map(|change| change.age(facts)).collect();
+            let ages: Vec<Duration> = failures.map(|change| change_age(facts, change)).collect();
             let recoveries = u32::try_from(ages.len()).ok()?;
-            let cycle = ages.last()?.saturating_sub(newest.age(facts)) / recoveries;
-            (newest.age(facts) < STABLE_MIN.max(2 * cycle)).then_some(FlappingCheck {
+            let cycle = ages.last()?.saturating_sub(change_age(facts, newest)) / recoveries;
+            (change_age(facts, newest) < STABLE_MIN.max(2 * cycle)).then_some(FlappingCheck {
                 owner: &newest.name,
                 check,
                 recoveries,

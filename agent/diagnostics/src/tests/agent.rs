@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::{Fault, at, counted, set_gauge};
-use crate::facts;
+use crate::paths;
 
 pub(super) const FAULTS: &[Fault] = &[
     (&["agent.answers"], |facts| {
@@ -13,16 +13,16 @@ pub(super) const FAULTS: &[Fault] = &[
     }),
     (&["agent.permissions"], |facts| {
         let refusal = "the agent returned 403: Permission denied: …".to_owned();
-        facts.responses.insert(facts::KEYRING.into(), Err(refusal));
+        facts.responses.insert(paths::KEYRING.into(), Err(refusal));
     }),
     (&["agent.version"], |facts| {
-        at(facts, facts::SELF)["Member"]["Tags"]["build"] = "1.22.0:weft-0.0.1".into();
+        at(facts, paths::SELF)["Member"]["Tags"]["build"] = "1.22.0:weft-0.0.1".into();
     }),
     (&["agent.exposed"], |facts| {
-        at(facts, facts::SELF)["DebugConfig"]["Exposed"] = json!(["the HTTP API is open"]);
+        at(facts, paths::SELF)["DebugConfig"]["Exposed"] = json!(["the HTTP API is open"]);
     }),
     (&["agent.duplicate_keys"], |facts| {
-        at(facts, facts::SELF)["DuplicateConfigKeys"] = json!(["a.hcl:2: key is set twice"]);
+        at(facts, paths::SELF)["DuplicateConfigKeys"] = json!(["a.hcl:2: key is set twice"]);
     }),
     (&["agent.secrets"], |facts| {
         set_gauge(facts, "weft_agent_clear_text_secrets", 2);
@@ -34,12 +34,12 @@ pub(super) const FAULTS: &[Fault] = &[
         set_gauge(facts, "weft_agent_held_entries", 2);
     }),
     (&["agent.checks"], |facts| {
-        at(facts, facts::CHECKS)["web"]["Status"] = "critical".into();
-        super::repeat(facts, facts::HISTORY, facts::LATER_HISTORY);
-        super::repeat(facts, facts::CHECKS, facts::LATER_CHECKS);
+        at(facts, paths::CHECKS)["web"]["Status"] = "critical".into();
+        super::repeat(facts, paths::HISTORY, paths::LATER_HISTORY);
+        super::repeat(facts, paths::CHECKS, paths::LATER_CHECKS);
     }),
     (&["agent.address"], |facts| {
-        at(facts, facts::HISTORY)["Addresses"] =
+        at(facts, paths::HISTORY)["Addresses"] =
             json!({"Lost": ["10.0.0.21"], "Present": ["10.0.0.121"]});
     }),
     (&["agent.responsive"], |facts| {
@@ -51,13 +51,13 @@ pub(super) const FAULTS: &[Fault] = &[
         );
     }),
     (&["agent.memory"], |facts| {
-        at(facts, facts::HOST)["Memory"]["available"] = 4.into();
+        at(facts, paths::HOST)["Memory"]["available"] = 4.into();
     }),
     (&["agent.disk"], |facts| {
-        at(facts, facts::HOST)["Disk"]["free"] = 4.into();
+        at(facts, paths::HOST)["Disk"]["free"] = 4.into();
     }),
     (&["agent.inodes"], |facts| {
-        at(facts, facts::HOST)["Disk"]["inodesFree"] = 4.into();
+        at(facts, paths::HOST)["Disk"]["inodesFree"] = 4.into();
     }),
     (&["agent.files"], |facts| {
         set_gauge(facts, "process_open_fds", 1_000);
@@ -87,6 +87,6 @@ pub(super) const FAULTS: &[Fault] = &[
         counted(facts, "weft_telemetry_pushes_total", labels, 6);
     }),
     (&["agent.loopback_services"], |facts| {
-        at(facts, facts::SERVICES)["api"] = json!({"ID": "api", "Address": "127.0.0.1"});
+        at(facts, paths::SERVICES)["api"] = json!({"ID": "api", "Address": "127.0.0.1"});
     }),
 ];

@@ -3,28 +3,28 @@
 use serde_json::json;
 
 use super::{Fault, NOW, at, set_gauge};
-use crate::facts;
-use crate::local_test::LocalTest;
+use crate::local_test::{LocalTest, LocalTestOutput};
+use crate::paths;
 
 pub(super) const FAULTS: &[Fault] = &[
     (&["ca.provider"], |facts| {
-        at(facts, facts::CA_PROVIDER)["Reason"] = "vault.sealed".into();
+        at(facts, paths::CA_PROVIDER)["Reason"] = "vault.sealed".into();
     }),
     (&["ca.provider"], |facts| {
-        at(facts, facts::CA_PROVIDER)["TokenExpires"] = "2026-06-03T00:00:00Z".into();
+        at(facts, paths::CA_PROVIDER)["TokenExpires"] = "2026-06-03T00:00:00Z".into();
     }),
     (&["ca.gateways"], |facts| {
         let certificate = serde_json::json!({"Source": "inline-certificate shop", "BeginsMillis": 0, "ExpiresMillis": super::NOW.get() + 60_000});
-        at(facts, facts::PROXIES)[0]["Certificates"] = vec![certificate].into();
+        at(facts, paths::PROXIES)[0]["Certificates"] = vec![certificate].into();
     }),
     (&["ca.root"], |facts| {
-        at(facts, facts::ROOTS)["Roots"] = json!([])
+        at(facts, paths::ROOTS)["Roots"] = json!([])
     }),
     (&["ca.root_ends"], |facts| {
-        at(facts, facts::ROOTS)["Roots"][0]["NotAfter"] = "2026-07-20T00:00:00Z".into();
+        at(facts, paths::ROOTS)["Roots"][0]["NotAfter"] = "2026-07-20T00:00:00Z".into();
     }),
     (&["acme.certificates"], |facts| {
-        let entries = at(facts, facts::ENTRIES).as_array_mut().unwrap();
+        let entries = at(facts, paths::ENTRIES).as_array_mut().unwrap();
         let entry = entries
             .iter_mut()
             .find(|entry| entry["Kind"] == "acme-certificate");
@@ -33,7 +33,7 @@ pub(super) const FAULTS: &[Fault] = &[
             {"Type": "Renewed", "Status": "False", "Message": "refused"}]);
     }),
     (&["ca.clock"], |facts| {
-        at(facts, facts::ROOTS)["Roots"][0]["NotBefore"] = "2026-06-01T00:10:00Z".into();
+        at(facts, paths::ROOTS)["Roots"][0]["NotBefore"] = "2026-06-01T00:10:00Z".into();
     }),
     (&["ca.leaves"], |facts| {
         set_gauge(facts, "weft_agent_leaves_not_renewed", 1);
@@ -58,8 +58,11 @@ pub(super) const FAULTS: &[Fault] = &[
         let tests = facts.tests.iter_mut();
         let mut files = tests.filter(|(test, _)| matches!(test, LocalTest::Certificate(_)));
         let (_, validity) = files.next().unwrap();
-        let now = NOW.get() / 1_000;
+        let now = (NOW.get() / 1_000).cast_signed();
         let year = 365 * 86_400;
-        *validity = Ok(json!({"NotBefore": now - year, "NotAfter": now + 86_400}));
+        *validity = Ok(LocalTestOutput::Validity {
+            not_before: now - year,
+            not_after: now + 86_400,
+        });
     }),
 ];

@@ -3,10 +3,11 @@
 use serde_json::{Value, json};
 
 use super::{Fault, at};
-use crate::facts::{self, CheckFacts};
+use crate::facts::CheckFacts;
+use crate::paths;
 
 fn entry(facts: &mut CheckFacts, entry: Value) {
-    let entries = at(facts, facts::ENTRIES).as_array_mut();
+    let entries = at(facts, paths::ENTRIES).as_array_mut();
     entries.unwrap().push(entry);
 }
 

@@ -4,8 +4,9 @@ use serde_json::json;
 
 use super::services::{changed, db_check, db_fails, db_has_empty_instance_list, flaps, removed};
 use super::{add_increases, at, counted, fails, healthy_facts, repeat, reporting, set_gauge};
-use crate::facts::{self, CheckFacts};
+use crate::facts::CheckFacts;
 use crate::local_test::LocalTest;
+use crate::paths;
 
 const HANDSHAKES: &str = "weft_proxy_handshakes_refused_total";
 
@@ -15,26 +16,26 @@ const EVENTS: &[HarmlessEvent] = &[
     ("an instance starts", |facts| {
         db_fails(facts, &db_check());
         changed(facts, &db_check(), 20, ["", "critical"]);
-        at(facts, facts::PROXIES)[0]["Upstreams"][0]["Endpoints"] = json!([]);
+        at(facts, paths::PROXIES)[0]["Upstreams"][0]["Endpoints"] = json!([]);
         web_is_down(facts);
-        at(facts, facts::HISTORY)["StartingInstances"] = json!(["web"]);
+        at(facts, paths::HISTORY)["StartingInstances"] = json!(["web"]);
     }),
     ("a registration is being written", |facts| {
         set_gauge(facts, "weft_agent_out_of_sync", 2);
-        at(facts, facts::HISTORY)["IsSyncWorking"] = true.into();
+        at(facts, paths::HISTORY)["IsSyncWorking"] = true.into();
     }),
     ("an instance drains", |facts| {
         let mut check = db_check();
         check["Output"] = "the container is stopping".into();
         db_fails(facts, &check);
         changed(facts, &check, 5, ["passing", "critical"]);
-        at(facts, facts::CHECKS)["db"] = check;
+        at(facts, paths::CHECKS)["db"] = check;
     }),
     ("an instance starts between two requests", |facts| {
         let mut check = db_check();
         check["CreateIndex"] = 8.into();
         db_fails(facts, &check);
-        at(facts, facts::CHECK_CHANGES)["Index"] = 7.into();
+        at(facts, paths::CHECK_CHANGES)["Index"] = 7.into();
     }),
     (
         "an instance begins to drain between two requests",
@@ -43,23 +44,23 @@ const EVENTS: &[HarmlessEvent] = &[
             check["Output"] = "the container is stopping".into();
             check["ModifyIndex"] = 8.into();
             db_fails(facts, &check);
-            at(facts, facts::CHECK_CHANGES)["Index"] = 7.into();
+            at(facts, paths::CHECK_CHANGES)["Index"] = 7.into();
         },
     ),
     ("an instance is registered after the history", |facts| {
         web_is_down(facts);
-        repeat(facts, facts::CHECKS, facts::LATER_CHECKS);
-        repeat(facts, facts::HISTORY, facts::LATER_HISTORY);
-        at(facts, facts::LATER_HISTORY)["StartingInstances"] = json!(["web"]);
+        repeat(facts, paths::CHECKS, paths::LATER_CHECKS);
+        repeat(facts, paths::HISTORY, paths::LATER_HISTORY);
+        at(facts, paths::LATER_HISTORY)["StartingInstances"] = json!(["web"]);
     }),
     ("an instance first passes before the history", |facts| {
-        repeat(facts, facts::CHECKS, facts::LATER_CHECKS);
-        repeat(facts, facts::HISTORY, facts::LATER_HISTORY);
-        at(facts, facts::CHECKS)["web"]["Status"] = "critical".into();
+        repeat(facts, paths::CHECKS, paths::LATER_CHECKS);
+        repeat(facts, paths::HISTORY, paths::LATER_HISTORY);
+        at(facts, paths::CHECKS)["web"]["Status"] = "critical".into();
     }),
     ("a job ends between two requests", |facts| {
         db_has_empty_instance_list(facts);
-        at(facts, facts::LATER_OVERVIEW)["Services"] = json!([]);
+        at(facts, paths::LATER_OVERVIEW)["Services"] = json!([]);
     }),
     ("five deployments", |facts| {
         for age in [50, 40, 30, 20, 10] {
@@ -76,14 +77,14 @@ const EVENTS: &[HarmlessEvent] = &[
     }),
     ("maintenance of one instance", |facts| {
         web_is_down(facts);
-        at(facts, facts::CHECKS)["m"] = json!({"CheckID": "_service_maintenance:web", "ServiceID": "web", "Status": "critical"});
+        at(facts, paths::CHECKS)["m"] = json!({"CheckID": "_service_maintenance:web", "ServiceID": "web", "Status": "critical"});
     }),
     ("flapping has ended", |facts| {
         flaps(facts, &db_check(), 9, 70)
     }),
     ("restarts of agents and servers", |facts| {
-        at(facts, facts::HISTORY)["HasJustStarted"] = true.into();
-        at(facts, facts::VIEWS)[0]["State"] = "stale".into();
+        at(facts, paths::HISTORY)["HasJustStarted"] = true.into();
+        at(facts, paths::VIEWS)[0]["State"] = "stale".into();
         add_increases(
             facts,
             "weft_rpc_client_failures_total",
@@ -97,18 +98,18 @@ const EVENTS: &[HarmlessEvent] = &[
             &[1, 1, 1],
         );
         add_increases(facts, "weft_proxy_process_restarts_total", json!({}), &[1]);
-        at(facts, facts::MEMBERS)[0]["Why"] =
+        at(facts, paths::MEMBERS)[0]["Why"] =
             json!({"Since": "2s", "ProbedAgo": "4s", "Answered": false});
-        at(facts, facts::MEMBERS)[1]["Why"] =
+        at(facts, paths::MEMBERS)[1]["Why"] =
             json!({"Since": "1h", "Suspected": true, "Refutations": 0, "Answered": false});
     }),
     ("a member has missed one probe", |facts| {
-        at(facts, facts::MEMBERS)[1]["Why"]["Answered"] = false.into();
-        at(facts, facts::MEMBERS)[1]["Why"]["MissedProbes"] = 1.into();
+        at(facts, paths::MEMBERS)[1]["Why"]["Answered"] = false.into();
+        at(facts, paths::MEMBERS)[1]["Why"]["MissedProbes"] = 1.into();
     }),
     ("a failed member has returned", |facts| {
         counted(facts, "weft_gossip_sync_failures_total", json!({}), 3);
-        at(facts, facts::MEMBERS)[0]["Why"]["Since"] = "6s".into();
+        at(facts, paths::MEMBERS)[0]["Why"]["Since"] = "6s".into();
     }),
     ("scans", |facts| {
         for reason in ["tls.not_tls", "tls.no_word", "tls.no_certificate"] {
@@ -127,7 +128,7 @@ const EVENTS: &[HarmlessEvent] = &[
         );
     }),
     ("clients of a gateway", |facts| {
-        at(facts, facts::PROXIES)[0]["GatewayAddresses"] = json!(["10.0.0.2:21000"]);
+        at(facts, paths::PROXIES)[0]["GatewayAddresses"] = json!(["10.0.0.2:21000"]);
         counted(
             facts,
             HANDSHAKES,
@@ -136,13 +137,13 @@ const EVENTS: &[HarmlessEvent] = &[
         );
     }),
     ("a machine without DNS forwarding", |facts| {
-        at(facts, facts::HISTORY)["ResolverHasForwarded"] = false.into();
+        at(facts, paths::HISTORY)["ResolverHasForwarded"] = false.into();
         fails(facts, |test| matches!(test, LocalTest::Resolve(_)));
     }),
 ];
 
 fn web_is_down(facts: &mut CheckFacts) {
-    at(facts, facts::CHECKS)["web"] = json!({"ServiceID": "web", "Status": "critical"});
+    at(facts, paths::CHECKS)["web"] = json!({"ServiceID": "web", "Status": "critical"});
     fails(facts, |test| {
         *test == LocalTest::Connect("127.0.0.1:80".into())
     });

@@ -3,31 +3,48 @@
 use serde_json::{Value, json};
 
 use super::NOW;
-use crate::facts;
-use crate::local_test::LocalTest;
+use crate::local_test::{LocalTest, LocalTestOutput};
+use crate::paths;
 
-pub(super) fn tests() -> Vec<(LocalTest, Value)> {
-    let now = NOW.get() / 1_000;
+pub(super) fn tests() -> Vec<(LocalTest, LocalTestOutput)> {
+    let now = (NOW.get() / 1_000).cast_signed();
     let year = 365 * 86_400;
-    let validity = json!({"NotBefore": now - 86_400, "NotAfter": now + year});
+    let validity = LocalTestOutput::Validity {
+        not_before: now - 86_400,
+        not_after: now + year,
+    };
     vec![
-        (LocalTest::Connect("10.0.0.2:21000".into()), Value::Null),
-        (LocalTest::Connect("127.0.0.1:80".into()), Value::Null),
+        (
+            LocalTest::Connect("10.0.0.2:21000".into()),
+            LocalTestOutput::Empty,
+        ),
+        (
+            LocalTest::Connect("127.0.0.1:80".into()),
+            LocalTestOutput::Empty,
+        ),
         (
             LocalTest::DnsQuery {
                 server: "127.0.0.1:8600".into(),
                 name: "c1.node.consul.".into(),
             },
-            Value::Null,
+            LocalTestOutput::Empty,
         ),
-        (LocalTest::Resolve("c1.node.consul".into()), Value::Null),
-        (LocalTest::DnsServer("10.0.0.53:53".into()), Value::Null),
+        (
+            LocalTest::Resolve("c1.node.consul".into()),
+            LocalTestOutput::Empty,
+        ),
+        (
+            LocalTest::DnsServer("10.0.0.53:53".into()),
+            LocalTestOutput::Empty,
+        ),
         (
             LocalTest::NewestFile {
                 directory: "/var/backups/weft".into(),
                 suffix: ".snap".into(),
             },
-            json!(NOW.get() - 3_600_000),
+            LocalTestOutput::ModifiedAt {
+                millis: NOW.get() - 3_600_000,
+            },
         ),
         (
             LocalTest::Certificate("/etc/weft.d/agent.pem".into()),
@@ -60,27 +77,27 @@ fn of_agent() -> Vec<(&'static str, Value)> {
     });
     vec![
         (
-            facts::SELF,
+            paths::SELF,
             json!({"Config": {"Datacenter": "dc1", "NodeName": "c1", "Server": true}, "Member": member("c1", "node"),
                    "DebugConfig": config}),
         ),
-        (facts::METRICS, metrics()),
-        (facts::HISTORY, history()),
+        (paths::METRICS, metrics()),
+        (paths::HISTORY, history()),
         (
-            facts::OWN_TOKENS,
+            paths::OWN_TOKENS,
             json!([{"Use": "agent", "State": "valid"}, {"Use": "dns", "State": "valid"}]),
         ),
         (
-            facts::HOST,
+            paths::HOST,
             json!({"Memory": {"total": 100, "available": 50},
                    "Disk": {"total": 100, "free": 50, "inodesTotal": 100, "inodesFree": 50}}),
         ),
         (
-            facts::CHECKS,
+            paths::CHECKS,
             json!({"web": {"CheckID": "web", "Name": "web", "Status": "passing"}}),
         ),
         (
-            facts::SERVICES,
+            paths::SERVICES,
             json!({
                 "web": {"ID": "web", "Address": "127.0.0.1"},
                 "p": {"ID": "p", "Address": "", "Proxy": {
@@ -88,15 +105,15 @@ fn of_agent() -> Vec<(&'static str, Value)> {
             }),
         ),
         (
-            facts::VIEWS,
+            paths::VIEWS,
             json!([{"Kind": "service", "Name": "db", "State": "current", "Refused": ""}]),
         ),
         (
-            facts::CONTAINERS,
+            paths::CONTAINERS,
             json!({"Enabled": true, "Containers": [{"Name": "db", "State": "captured", "Problems": []}], "Problems": []}),
         ),
         (
-            facts::PROXIES,
+            paths::PROXIES,
             json!([{"ID": "p", "CarriedBy": "", "Listen": "10.0.0.2:21000", "Index": 7, "AppliedIndex": 7,
                     "IntentionsKnown": true, "LeafExpires": "2026-06-04T00:00:00Z", "Problems": [],
                     "Service": "web", "TurnedAway": [{"Reason": "identity.expired", "Count": 2}],
@@ -172,25 +189,25 @@ fn of_servers() -> Vec<(&'static str, Value)> {
     };
     vec![
         (
-            facts::MEMBERS,
+            paths::MEMBERS,
             json!([member("s1", "consul"), member("c1", "node")]),
         ),
-        (facts::LEADER, json!("10.0.0.1:8300")),
+        (paths::LEADER, json!("10.0.0.1:8300")),
         (
-            facts::SERVERS,
+            paths::SERVERS,
             json!({"FailureTolerance": 1, "Servers": {"1": server(1), "2": server(2), "3": server(3)}}),
         ),
         (
-            facts::KEYRING,
+            paths::KEYRING,
             json!([{"Keys": {"a2V5": 4}, "NumNodes": 4}]),
         ),
         (
-            facts::ROOTS,
+            paths::ROOTS,
             json!({"TrustDomain": "x.consul", "Roots": [
                 {"Active": true, "NotBefore": "2026-01-01T00:00:00Z", "NotAfter": "2036-01-01T00:00:00Z"}]}),
         ),
-        (facts::CONFIRMED_READ, json!([])),
-        (facts::ACL_TOKENS, json!([])),
+        (paths::CONFIRMED_READ, json!([])),
+        (paths::ACL_TOKENS, json!([])),
     ]
 }
 
@@ -199,7 +216,7 @@ fn of_catalog() -> Vec<(&'static str, Value)> {
     let share = |subset: &str, percent: f64| json!({"Percent": percent, "Service": "db", "Subset": subset, "Instances": ["n3/db"], "Failover": []});
     vec![
         (
-            facts::ENTRIES,
+            paths::ENTRIES,
             json!([
                 {"Kind": "service-defaults", "Name": "db", "Protocol": "http", "TransparentProxy": {}, "MeshGateway": {},
                  "Expose": {}, "Hash": 5, "CreateIndex": 6, "ModifyIndex": 7},
@@ -210,25 +227,25 @@ fn of_catalog() -> Vec<(&'static str, Value)> {
             ]),
         ),
         (
-            facts::OVERVIEW,
+            paths::OVERVIEW,
             json!({"Services": [
                 {"Name": "db", "Total": 2, "Critical": 1}, {"Name": "web", "Total": 1, "Critical": 0},
                 {"Name": "db-sidecar-proxy", "Total": 2, "Critical": 1}]}),
         ),
-        (facts::CRITICAL_CHECKS, json!([])),
-        (facts::CHECK_CHANGES, json!({"Changes": []})),
-        (facts::SERVICE_CHANGES, json!({"Changes": []})),
-        (facts::SESSIONS, json!([])),
+        (paths::CRITICAL_CHECKS, json!([])),
+        (paths::CHECK_CHANGES, json!({"Changes": []})),
+        (paths::SERVICE_CHANGES, json!({"Changes": []})),
+        (paths::SESSIONS, json!([])),
         (
-            facts::UPGRADE,
+            paths::UPGRADE,
             json!({"Members": [{"Node": "c1", "IgnoresProtections": false}]}),
         ),
         (
-            facts::CA_PROVIDER,
+            paths::CA_PROVIDER,
             json!({"Provider": "vault", "Reason": "", "Problem": ""}),
         ),
         (
-            facts::AUTH_METHODS,
+            paths::AUTH_METHODS,
             json!([{"Name": "nomad", "Type": "jwt"}]),
         ),
         (
@@ -236,14 +253,14 @@ fn of_catalog() -> Vec<(&'static str, Value)> {
             json!({"Name": "nomad", "Config": {"JWKSURL": "https://10.0.0.5:4646/keys", "ClaimMappings": {"consul_namespace": "ns"}}}),
         ),
         (
-            facts::BINDING_RULES,
+            paths::BINDING_RULES,
             json!([{"AuthMethod": "nomad", "BindName": "${value.ns}/${value.service}"}]),
         ),
         (
-            facts::NAMESPACES,
+            paths::NAMESPACES,
             json!([{"Name": "default"}, {"Name": "shop"}]),
         ),
-        (facts::POLICIES, json!([{"ID": "p1"}])),
+        (paths::POLICIES, json!([{"ID": "p1"}])),
         (
             "/v1/acl/policy/p1",
             json!({"Name": "ci", "Rules": r#"service "team/api" { policy = "deny" }"#}),
@@ -267,13 +284,13 @@ fn of_mesh() -> Vec<(&'static str, Value)> {
     ];
     let call = json!({"Source": "web", "Destination": "db", "Requests": 1_000, "Failures": 2, "Retries": 4, "Reasons": {}});
     vec![
-        (facts::TRAFFIC, json!({"Calls": [call], "Nodes": nodes})),
-        (facts::ANOMALIES, json!({"Anomalies": [], "Nodes": nodes})),
-        (facts::REFUSALS, json!({"Refusals": [], "Nodes": nodes})),
+        (paths::TRAFFIC, json!({"Calls": [call], "Nodes": nodes})),
+        (paths::ANOMALIES, json!({"Anomalies": [], "Nodes": nodes})),
+        (paths::REFUSALS, json!({"Refusals": [], "Nodes": nodes})),
         (
-            facts::MESH_PROXIES,
+            paths::MESH_PROXIES,
             json!({"Proxies": proxies, "Nodes": nodes}),
         ),
-        (facts::FINDINGS, json!({"Findings": [], "Nodes": nodes})),
+        (paths::FINDINGS, json!({"Findings": [], "Nodes": nodes})),
     ]
 }

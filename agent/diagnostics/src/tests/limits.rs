@@ -5,7 +5,8 @@ use weft_cluster::CapacityLimit;
 
 use super::{Fault, at, healthy_facts};
 use crate::agent::limits::CHECKS;
-use crate::facts::{self, CheckFacts};
+use crate::facts::CheckFacts;
+use crate::paths;
 
 pub(super) const FAULTS: &[Fault] = &[(&["agent.limits"], |facts| {
     for limit in CapacityLimit::ALL {
@@ -20,7 +21,7 @@ pub(super) fn gauges(limit: &str, subject: &str, used: u64, max: u64) -> [Value;
 }
 
 fn add(facts: &mut CheckFacts, gauges: [Value; 2]) {
-    at(facts, facts::METRICS)["Gauges"]
+    at(facts, paths::METRICS)["Gauges"]
         .as_array_mut()
         .unwrap()
         .extend(gauges);

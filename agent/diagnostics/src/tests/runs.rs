@@ -10,7 +10,8 @@ use weft_proto::clock::Clock;
 use weft_proto::ids::UnixMillis;
 
 use super::{NOW, at, healthy_facts, set_gauge};
-use crate::facts::{self, CheckFacts};
+use crate::facts::CheckFacts;
+use crate::paths;
 use crate::{AGENT_ANSWERS, CheckVerdict, FactSource, findings, run_checks};
 
 /// Mock of an agent on another machine.
@@ -21,8 +22,11 @@ struct RemoteAgent {
 
 impl RemoteAgent {
     fn new(facts: CheckFacts) -> Self {
+        let responses = facts.responses.into_iter();
         Self {
-            responses: facts.responses,
+            responses: responses
+                .map(|(path, response)| (path, response.map(|response| response.json().clone())))
+                .collect(),
             requested: Mutex::default(),
         }
     }
@@ -75,7 +79,7 @@ async fn only_necessary_requests_are_sent() {
         run(&agent, "servers.leader").await,
         [("servers.leader", leader)]
     );
-    assert_eq!(agent.requested(), [facts::SELF, facts::LEADER]);
+    assert_eq!(agent.requested(), [paths::SELF, paths::LEADER]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -84,7 +88,7 @@ async fn unreachable_agent_is_reported_regardless_of_check_filter() {
     let unreachable_error = Err("connection refused".to_owned());
     facts
         .responses
-        .insert(facts::SELF.to_owned(), unreachable_error);
+        .insert(paths::SELF.to_owned(), unreachable_error);
     let agent = RemoteAgent::new(facts);
     let verdicts = run(&agent, "dns.answers").await;
     let failed = CheckVerdict::failed("connection refused");
@@ -93,7 +97,7 @@ async fn unreachable_agent_is_reported_regardless_of_check_filter() {
         verdicts,
         [(AGENT_ANSWERS, failed), ("dns.answers", skipped)]
     );
-    assert_eq!(agent.requested(), [facts::SELF]);
+    assert_eq!(agent.requested(), [paths::SELF]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -102,7 +106,7 @@ async fn permissions_check_lists_requests_denied_for_other_checks() {
     let refusal = "the agent returned 403: Permission denied".to_owned();
     facts
         .responses
-        .insert(facts::ROOTS.to_owned(), Err(refusal));
+        .insert(paths::ROOTS.to_owned(), Err(refusal));
     let verdicts = run(&RemoteAgent::new(facts), "").await;
     let mut permissions = verdicts.iter().filter(|(id, _)| *id == "agent.permissions");
     let missing = CheckVerdict::warning("no permission to read /v1/connect/ca/roots");
@@ -113,9 +117,9 @@ async fn permissions_check_lists_requests_denied_for_other_checks() {
 async fn only_leader_reports_cluster_wide_problems() {
     let faulty = |is_leader: bool| {
         let mut facts = healthy_facts();
-        at(&mut facts, facts::MEMBERS)[0]["Status"] = 4.into();
+        at(&mut facts, paths::MEMBERS)[0]["Status"] = 4.into();
         set_gauge(&mut facts, "weft_agent_held_entries", 2);
-        let gauges = at(&mut facts, facts::METRICS)["Gauges"].as_array_mut();
+        let gauges = at(&mut facts, paths::METRICS)["Gauges"].as_array_mut();
         let leads = json!({"Name": "weft_raft_is_leader", "Value": u8::from(is_leader)});
         gauges.unwrap().push(leads);
         RemoteAgent::new(facts)
@@ -137,7 +141,7 @@ async fn only_leader_reports_cluster_wide_problems() {
             .iter()
             .filter(|path| !path.starts_with("/v1/agent/"));
         assert_eq!(beyond.count() > 0, is_leader, "{requested:?}");
-        assert!(!requested.iter().any(|path| path == facts::KEYRING));
+        assert!(!requested.iter().any(|path| path == paths::KEYRING));
     }
 }
 
@@ -156,11 +160,11 @@ async fn missing_token_and_unreachable_servers_have_distinct_messages() {
         let mut facts = healthy_facts();
         facts
             .responses
-            .insert(facts::SELF.to_owned(), Err(error.to_owned()));
+            .insert(paths::SELF.to_owned(), Err(error.to_owned()));
         let own = json!({"Findings": [{"ID": "views.served", "Status": "critical", "Detail": "outdated", "Hint": "reconnect"}]});
         facts
             .responses
-            .insert(facts::OWN_FINDINGS.to_owned(), Ok(own));
+            .insert(paths::OWN_FINDINGS.to_owned(), Ok(own.into()));
         let mut verdicts = run(&RemoteAgent::new(facts), "").await;
         verdicts.retain(|(_, verdict)| !verdict.problems().is_empty());
         let ids: Vec<_> = verdicts.iter().map(|(id, _)| *id).collect();
@@ -172,8 +176,8 @@ async fn missing_token_and_unreachable_servers_have_distinct_messages() {
 #[tokio::test(start_paused = true)]
 async fn keyring_is_not_requested_when_gossip_is_unencrypted() {
     let mut facts = healthy_facts();
-    at(&mut facts, facts::SELF)["Stats"] = json!({"serf_lan": {"encrypted": "false"}});
+    at(&mut facts, paths::SELF)["Stats"] = json!({"serf_lan": {"encrypted": "false"}});
     let agent = RemoteAgent::new(facts);
     run(&agent, "gossip").await;
-    assert!(!agent.requested().iter().any(|path| path == facts::KEYRING));
+    assert!(!agent.requested().iter().any(|path| path == paths::KEYRING));
 }

@@ -3,48 +3,48 @@
 use serde_json::json;
 
 use super::{Fault, NOW, at, counted, sampled, set_gauge};
-use crate::facts;
-use crate::local_test::LocalTest;
+use crate::local_test::{LocalTest, LocalTestOutput};
+use crate::paths;
 
 pub(super) const FAULTS: &[Fault] = &[
     (&["servers.reachable", "views.served"], |facts| {
         super::set_gauge(facts, "weft_autonomy_seconds", 9);
-        at(facts, facts::MEMBERS)[0]["Tags"]["port"] = "8300".into();
+        at(facts, paths::MEMBERS)[0]["Tags"]["port"] = "8300".into();
         facts.tests.insert(
             crate::local_test::LocalTest::ConnectServer("10.0.0.1:8300".into()),
             Err("no answer".into()),
         );
     }),
     (&["servers.known"], |facts| {
-        at(facts, facts::MEMBERS)[0]["Status"] = 3.into();
+        at(facts, paths::MEMBERS)[0]["Status"] = 3.into();
     }),
     (&["servers.leader"], |facts| {
-        *at(facts, facts::LEADER) = "".into();
+        *at(facts, paths::LEADER) = "".into();
     }),
     (&["servers.quorum"], |facts| {
         let refusal = Err("No cluster leader".to_owned());
         facts
             .responses
-            .insert(facts::CONFIRMED_READ.into(), refusal);
+            .insert(paths::CONFIRMED_READ.into(), refusal);
     }),
     (&["servers.healthy"], |facts| {
-        at(facts, facts::SERVERS)["Servers"]["2"]["Healthy"] = false.into();
+        at(facts, paths::SERVERS)["Servers"]["2"]["Healthy"] = false.into();
     }),
     (&["servers.tolerance"], |facts| {
-        at(facts, facts::SERVERS)["FailureTolerance"] = 0.into();
+        at(facts, paths::SERVERS)["FailureTolerance"] = 0.into();
     }),
     (&["servers.odd", "servers.vote"], |facts| {
-        at(facts, facts::SERVERS)["Servers"]["2"]["NodeType"] = "non-voter".into();
+        at(facts, paths::SERVERS)["Servers"]["2"]["NodeType"] = "non-voter".into();
     }),
     (&["servers.vote"], |facts| {
-        at(facts, facts::SERVERS)["Servers"]["4"] =
+        at(facts, paths::SERVERS)["Servers"]["4"] =
             json!({"Name": "s4", "Healthy": true, "NodeType": "non-voter"});
     }),
     (&["servers.vote"], |facts| {
-        at(facts, facts::MEMBERS)[0]["Tags"]["read_replica"] = "1".into();
+        at(facts, paths::MEMBERS)[0]["Tags"]["read_replica"] = "1".into();
     }),
     (&["servers.version"], |facts| {
-        let members = at(facts, facts::MEMBERS).as_array_mut().unwrap();
+        let members = at(facts, paths::MEMBERS).as_array_mut().unwrap();
         let mut older = members[0].clone();
         older["Name"] = "s2".into();
         older["Tags"]["build"] = "1.22.0:weft-0.0.9".into();
@@ -57,13 +57,13 @@ pub(super) const FAULTS: &[Fault] = &[
         counted(facts, "weft_server_state_mismatch_total", json!({}), 1);
     }),
     (&["servers.admitted"], |facts| {
-        let members = at(facts, facts::MEMBERS).as_array_mut().unwrap();
+        let members = at(facts, paths::MEMBERS).as_array_mut().unwrap();
         let mut outside = members[0].clone();
         outside["Name"] = "s9".into();
         members.push(outside);
     }),
     (&["servers.spread"], |facts| {
-        at(facts, facts::SERVERS)["Servers"]["2"]["Address"] = "10.0.1.1:8400".into();
+        at(facts, paths::SERVERS)["Servers"]["2"]["Address"] = "10.0.1.1:8400".into();
     }),
     (&["servers.slow_disk"], |facts| {
         sampled(facts, "weft_raft_log_write_duration_seconds", 400);
@@ -95,7 +95,9 @@ pub(super) const FAULTS: &[Fault] = &[
         let tests = facts.tests.iter_mut();
         let mut snapshots = tests.filter(|(test, _)| matches!(test, LocalTest::NewestFile { .. }));
         let three_days = 3 * 86_400_000;
-        *snapshots.next().unwrap().1 = Ok((NOW.get() - three_days).into());
+        *snapshots.next().unwrap().1 = Ok(LocalTestOutput::ModifiedAt {
+            millis: NOW.get() - three_days,
+        });
     }),
     (&["servers.lease_reads"], |facts| {
         let labels = json!({"outcome": "expired"});

@@ -4,22 +4,23 @@ use serde_json::{Value, json};
 
 use super::{Fault, NOW, at};
 use crate::CheckProblem;
-use crate::facts::{self, CheckFacts};
+use crate::facts::CheckFacts;
+use crate::paths;
 
 pub(super) const FAULTS: &[Fault] = &[
     (&["containers.labels"], |facts| {
-        at(facts, facts::CONTAINERS)["Containers"][0]["Problems"] =
+        at(facts, paths::CONTAINERS)["Containers"][0]["Problems"] =
             json!(["there is no label weft.alow"]);
     }),
     (&["services.healthy"], |facts| {
-        let services = &mut at(facts, facts::OVERVIEW)["Services"];
+        let services = &mut at(facts, paths::OVERVIEW)["Services"];
         services[0]["Critical"] = 2.into();
         services[2] = json!({"Name": "db-sidecar-proxy", "Total": 2, "Critical": 2});
     }),
     // The instance list is empty because the token is not allowed to read it.
     (&["services.healthy"], db_has_empty_instance_list),
     (&["services.timeouts"], |facts| {
-        *at(facts, facts::CRITICAL_CHECKS) = json!([
+        *at(facts, paths::CRITICAL_CHECKS) = json!([
             {"Name": "alive", "ServiceName": "db", "Node": "n3", "Output": "Timed out (30s) running check"},
             {"Name": "port", "ServiceName": "db", "Node": "n4", "Output": "connection refused"},
         ]);
@@ -49,20 +50,20 @@ pub(super) const FAULTS: &[Fault] = &[
     (&["services.gone"], |facts| {
         removed(facts, "blog", 30);
         let route = json!({"Kind": "http-route", "Name": "blog", "Rules": [{"Services": [{"Name": "blog"}]}]});
-        at(facts, facts::ENTRIES)
+        at(facts, paths::ENTRIES)
             .as_array_mut()
             .unwrap()
             .push(route);
     }),
     (&["locks.failed_nodes"], |facts| {
-        *at(facts, facts::CRITICAL_CHECKS) = json!([{"Node": "n3", "CheckID": "serfHealth"}]);
-        *at(facts, facts::SESSIONS) = json!([
+        *at(facts, paths::CRITICAL_CHECKS) = json!([{"Node": "n3", "CheckID": "serfHealth"}]);
+        *at(facts, paths::SESSIONS) = json!([
             {"ID": "a", "Name": "backup", "Node": "n3", "TTL": "", "NodeChecks": []},
             {"ID": "b", "Name": "cron", "Node": "n3", "TTL": "30s", "NodeChecks": []},
         ]);
     }),
     (&["locks.endless"], |facts| {
-        *at(facts, facts::SESSIONS) = json!([
+        *at(facts, paths::SESSIONS) = json!([
             {"ID": "a", "Node": "c1", "TTL": "", "NodeChecks": [], "ServiceChecks": null},
         ]);
     }),
@@ -74,21 +75,21 @@ pub(super) fn db_check() -> Value {
 
 /// Makes `check` fail for all instances of `db`.
 pub(super) fn db_fails(facts: &mut CheckFacts, check: &Value) {
-    at(facts, facts::OVERVIEW)["Services"][0]["Critical"] = 2.into();
+    at(facts, paths::OVERVIEW)["Services"][0]["Critical"] = 2.into();
     facts.responses.insert(
-        format!("{}db", facts::INSTANCES),
-        Ok(json!([{"Checks": [check]}])),
+        format!("{}db", paths::INSTANCES),
+        Ok(json!([{"Checks": [check]}]).into()),
     );
 }
 
 /// Marks `db` as unhealthy in both reads of the catalog overview, and empties its instance list.
 pub(super) fn db_has_empty_instance_list(facts: &mut CheckFacts) {
     db_fails(facts, &db_check());
-    *at(facts, &format!("{}db", facts::INSTANCES)) = json!([]);
-    let overview = at(facts, facts::OVERVIEW).clone();
+    *at(facts, &format!("{}db", paths::INSTANCES)) = json!([]);
+    let overview = at(facts, paths::OVERVIEW).clone();
     facts
         .responses
-        .insert(facts::LATER_OVERVIEW.to_owned(), Ok(overview));
+        .insert(paths::LATER_OVERVIEW.to_owned(), Ok(overview.into()));
 }
 
 /// Records a status change as the newest change of a health check. An empty status means that the check does not exist
@@ -105,7 +106,7 @@ pub(super) fn changed(
         (!status.is_empty()).then_some(check)
     });
     let change = json!({"AtMillis": NOW.get() - seconds_ago * 1_000, "Name": "db", "Before": before, "After": after});
-    at(facts, facts::CHECK_CHANGES)["Changes"]
+    at(facts, paths::CHECK_CHANGES)["Changes"]
         .as_array_mut()
         .unwrap()
         .insert(0, change);
@@ -120,12 +121,12 @@ pub(super) fn flaps(facts: &mut CheckFacts, check: &Value, times: u64, seconds_a
 
 /// Removes the last instance of a service.
 pub(super) fn removed(facts: &mut CheckFacts, name: &str, seconds_ago: u64) {
-    at(facts, facts::OVERVIEW)["Services"]
+    at(facts, paths::OVERVIEW)["Services"]
         .as_array_mut()
         .unwrap()
         .retain(|service| !service["Name"].as_str().unwrap().starts_with(name));
     let change = json!({"AtMillis": NOW.get() - seconds_ago * 1_000, "Name": name, "Node": "n3", "Who": "ci", "Before": {"ID": "one"}});
-    at(facts, facts::SERVICE_CHANGES)["Changes"]
+    at(facts, paths::SERVICE_CHANGES)["Changes"]
         .as_array_mut()
         .unwrap()
         .insert(0, change);

@@ -3,28 +3,29 @@
 use serde_json::json;
 
 use super::{Fault, NOW, at, healthy_facts, reporting};
-use crate::facts::{self, CheckFacts};
+use crate::facts::CheckFacts;
+use crate::paths;
 
 /// Adds two requests that were rejected with `reason`: a recent request, and a request too old to be reported.
 fn refused(facts: &mut CheckFacts, reason: &str) {
     let row = |millis_ago: u64| json!({"AtMillis": NOW.get() - millis_ago, "Source": "web", "Destination": "db", "Reason": reason, "Skipped": 2});
-    at(facts, facts::REFUSALS)["Refusals"] = json!([row(1_000), row(90_000)]);
+    at(facts, paths::REFUSALS)["Refusals"] = json!([row(1_000), row(90_000)]);
 }
 
 fn anomaly(facts: &mut CheckFacts, id: &str) {
-    at(facts, facts::ANOMALIES)["Anomalies"] =
+    at(facts, paths::ANOMALIES)["Anomalies"] =
         json!([{"ID": id, "Source": "web", "Destination": "db"}]);
 }
 
 pub(super) const FAULTS: &[Fault] = &[
     (&["calls.failing"], |facts| {
-        let call = &mut at(facts, facts::TRAFFIC)["Calls"][0];
+        let call = &mut at(facts, paths::TRAFFIC)["Calls"][0];
         call["Failures"] = 10.into();
         call["Reasons"] = json!({"proxy.connect": 9, "proxy.timeout": 1});
         refused(facts, "proxy.connect");
     }),
     (&["calls.retried"], |facts| {
-        at(facts, facts::TRAFFIC)["Calls"][0]["Retries"] = 100.into();
+        at(facts, paths::TRAFFIC)["Calls"][0]["Retries"] = 100.into();
     }),
     (&["calls.denied"], |facts| {
         refused(facts, "intention.denied");
@@ -43,30 +44,30 @@ pub(super) const FAULTS: &[Fault] = &[
     (&["calls.slow"], |facts| anomaly(facts, "calls.slow")),
     (&["calls.stopped"], |facts| anomaly(facts, "calls.stopped")),
     (&["proxies.behind"], |facts| {
-        at(facts, facts::MESH_PROXIES)["Proxies"][1]["BehindMillis"] = 12_000.into();
+        at(facts, paths::MESH_PROXIES)["Proxies"][1]["BehindMillis"] = 12_000.into();
     }),
     (&["proxies.expiring"], |facts| {
         let soon = NOW.get() + 60_000;
-        at(facts, facts::MESH_PROXIES)["Proxies"][1]["LeafExpiresMillis"] = soon.into();
+        at(facts, paths::MESH_PROXIES)["Proxies"][1]["LeafExpiresMillis"] = soon.into();
     }),
     (&["proxies.upstreams"], |facts| {
         let upstreams = json!([{"Name": "wbe", "Endpoints": []}]);
-        at(facts, facts::MESH_PROXIES)["Proxies"][1]["Upstreams"] = upstreams;
+        at(facts, paths::MESH_PROXIES)["Proxies"][1]["Upstreams"] = upstreams;
     }),
     (&["proxies.loopback"], |facts| {
         let upstreams = json!([{"Name": "web", "Endpoints": ["127.0.0.1:21007"]}]);
-        at(facts, facts::MESH_PROXIES)["Proxies"][1]["Upstreams"] = upstreams;
+        at(facts, paths::MESH_PROXIES)["Proxies"][1]["Upstreams"] = upstreams;
     }),
     (&["others.silent"], |facts| {
-        at(facts, facts::FINDINGS)["Nodes"]["Missing"] = json!(["n3"])
+        at(facts, paths::FINDINGS)["Nodes"]["Missing"] = json!(["n3"])
     }),
     (&["others.failures"], |facts| {
         let finding =
             json!({"Node": "n3", "ID": "mesh.listens", "Status": "critical", "Detail": "closed"});
-        at(facts, facts::FINDINGS)["Findings"] = json!([finding]);
+        at(facts, paths::FINDINGS)["Findings"] = json!([finding]);
     }),
     (&["others.warnings"], |facts| {
-        at(facts, facts::FINDINGS)["Findings"] = json!([
+        at(facts, paths::FINDINGS)["Findings"] = json!([
             {"Node": "n3", "ID": "mesh.services", "Status": "warning", "Detail": "db does not accept connections"},
             {"Node": "c1", "ID": "agent.disk", "Status": "warning", "Detail": "this agent's own"},
         ]);
@@ -114,8 +115,8 @@ fn explicit_denials_and_client_errors_are_not_reported() {
         row["Source"] = "web".into();
         row["Destination"] = "db".into();
         row["AtMillis"] = (NOW.get() - 3_000).into();
-        at(&mut facts, facts::REFUSALS)["Refusals"] = vec![row.clone(); 20].into();
-        let traffic = at(&mut facts, facts::TRAFFIC);
+        at(&mut facts, paths::REFUSALS)["Refusals"] = vec![row.clone(); 20].into();
+        let traffic = at(&mut facts, paths::TRAFFIC);
         traffic["Calls"][0]["LastSuccessMillis"] = (NOW.get() - 20_000).into();
         traffic["Clients"] = json!([{"Destination": if is_gateway { "web" } else { "edge" }}]);
         assert_eq!(
@@ -135,9 +136,12 @@ fn past_failure_burst_is_ignored_but_recurring_failures_are_reported() {
         ([12, 30, 48], true),
     ] {
         let mut facts = healthy_facts();
-        let rows = seconds_ago.map(|ago: u64| json!({"AtMillis": NOW.get() - ago * 1_000, "Source": "web", "Destination": "db", "Reason": "proxy.no_endpoint"}));
-        at(&mut facts, facts::REFUSALS)["Refusals"] = json!(rows);
-        let call = &mut at(&mut facts, facts::TRAFFIC)["Calls"][0];
+        let rows = seconds_ago.map(|ago: u64| {
+            json!({"AtMillis": NOW.get() - ago * 1_000, "Source": "web", "Destination": "db",
+                   "Reason": "proxy.no_endpoint"})
+        });
+        at(&mut facts, paths::REFUSALS)["Refusals"] = json!(rows);
+        let call = &mut at(&mut facts, paths::TRAFFIC)["Calls"][0];
         call["Failures"] = 50.into();
         call["LastSuccessMillis"] = NOW.get().into();
         assert_eq!(!reporting(&facts).is_empty(), is_found, "{seconds_ago:?}");

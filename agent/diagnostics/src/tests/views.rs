@@ -3,17 +3,17 @@
 use serde_json::json;
 
 use super::{Fault, at, counted, set_gauge};
-use crate::facts;
+use crate::paths;
 
 pub(super) const FAULTS: &[Fault] = &[
     (&["views.served"], |facts| {
         set_gauge(facts, "weft_autonomy_seconds", 30)
     }),
     (&["views.current"], |facts| {
-        at(facts, facts::VIEWS)[0]["State"] = "stale".into();
+        at(facts, paths::VIEWS)[0]["State"] = "stale".into();
     }),
     (&["views.refused"], |facts| {
-        at(facts, facts::VIEWS)[0]["Refused"] = "unknown kind".into();
+        at(facts, paths::VIEWS)[0]["Refused"] = "unknown kind".into();
     }),
     (&["views.undamaged"], |facts| {
         counted(facts, "weft_view_damaged_files_total", json!({}), 1);

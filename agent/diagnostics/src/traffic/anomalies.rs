@@ -1,11 +1,11 @@
 //! Checks that report traffic anomalies relative to the preceding minutes. A server detects the anomalies.
 
-use serde::Deserialize;
+use weft_api::anomalies::AnomalyEntry;
 
-use super::recent_call::{RecentCall, typed_rows};
+use super::recent_call::RecentCall;
 use crate::diagnostic_check::DiagnosticCheck;
-use crate::facts::{ANOMALIES, AgentCheck, CheckFacts};
-use crate::verdict::{CheckProblem, CheckResult, CheckVerdict, fail_if_marked};
+use crate::facts::{AgentCheck, CheckFacts};
+use crate::verdict::{CheckProblem, CheckResult, fail_if_marked};
 
 pub(crate) const MESH_CHECKS: &[AgentCheck] = &[
     DiagnosticCheck {
@@ -40,71 +40,51 @@ pub(crate) const MESH_CHECKS: &[AgentCheck] = &[
     },
 ];
 
-/// A row of [`ANOMALIES`].
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, rename_all = "PascalCase")]
-pub(super) struct ReportedAnomaly {
-    #[serde(rename = "ID")]
-    id: String,
-    pub(super) source: String,
-    pub(super) destination: String,
-    outage: bool,
-    detail: String,
-    change: String,
-    hint: String,
+/// Appends the most recent change before the anomaly to `text`, if there is one.
+pub(super) fn with_change(anomaly: &AnomalyEntry, text: &str) -> String {
+    match &*anomaly.change {
+        "" => text.to_owned(),
+        change => format!("{text}; last change before: {change}"),
+    }
 }
 
-impl ReportedAnomaly {
-    pub(super) fn all(facts: &CheckFacts) -> Result<Vec<Self>, CheckVerdict> {
-        typed_rows(&facts.response(ANOMALIES)?["Anomalies"])
-    }
-
-    /// Appends the most recent change before the anomaly to `text`, if there is one.
-    pub(super) fn with_change(&self, text: &str) -> String {
-        match &*self.change {
-            "" => text.to_owned(),
-            change => format!("{text}; last change before: {change}"),
-        }
-    }
-
-    fn problem(&self, all: &[Self], calls: &[RecentCall]) -> CheckProblem {
-        let problem = CheckProblem::new(
-            self.with_change(&self.detail)
-                + &super::denied_dependency(&self.destination, calls, all),
-        )
-        .with_remedy(&self.hint);
-        let problem = match &*self.destination {
-            "" => problem.about("service", &self.source),
-            destination => problem.about_call(self.source.clone(), destination.to_owned()),
-        };
-        match &*self.id {
-            "gateways.handshakes" => problem.suspecting("check", "ca.gateways"),
-            "gateways.routing" => problem.suspecting("check", "config.status"),
-            "calls.stopped" => problem.suspecting("service", &self.source),
-            _ => {
-                // Suspect the destination's upstream calls, because their errors and latency propagate to its callers.
-                let onward = calls
-                    .iter()
-                    .filter(|other| other.source == self.destination);
-                onward.fold(problem, |problem, other| {
-                    problem.suspecting_call(&other.source, &other.destination)
-                })
-            }
+fn problem(anomaly: &AnomalyEntry, all: &[AnomalyEntry], calls: &[RecentCall]) -> CheckProblem {
+    let problem = CheckProblem::new(
+        with_change(anomaly, &anomaly.detail)
+            + &super::denied_dependency(&anomaly.destination, calls, all),
+    )
+    .with_remedy(&anomaly.hint);
+    let problem = match &*anomaly.destination {
+        "" => problem.about("service", &anomaly.source),
+        destination => problem.about_call(anomaly.source.clone(), destination.to_owned()),
+    };
+    match &*anomaly.id {
+        "gateways.handshakes" => problem.suspecting("check", "ca.gateways"),
+        "gateways.routing" => problem.suspecting("check", "config.status"),
+        "calls.stopped" => problem.suspecting("service", &anomaly.source),
+        _ => {
+            // Suspect the destination's upstream calls, because their errors and latency propagate to its callers.
+            let onward = calls
+                .iter()
+                .filter(|other| other.source == anomaly.destination);
+            onward.fold(problem, |problem, other| {
+                problem.suspecting_call(&other.source, &other.destination)
+            })
         }
     }
 }
 
 fn problems(facts: &CheckFacts, id: &str) -> CheckResult {
-    let all = ReportedAnomaly::all(facts);
+    let all = facts.anomalies();
     let calls = RecentCall::all(facts);
-    let all = all?;
+    let all = &all?.anomalies;
     let calls = calls?;
     let failing: Vec<_> = calls.iter().filter(|call| call.always_fails()).collect();
-    let is_reported = |one: &ReportedAnomaly| {
+    let is_reported = |one: &AnomalyEntry| {
         failing
             .iter()
             .any(|call| call.source == one.source && call.destination == one.destination)
     };
     let found = all.iter().filter(|one| one.id == id && !is_reported(one));
-    fail_if_marked(found.map(|one| (one.outage, one.problem(&all, &calls))))
+    fail_if_marked(found.map(|one| (one.outage, problem(one, all, &calls))))
 }

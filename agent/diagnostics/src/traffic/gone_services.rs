@@ -2,15 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::Value;
-
 use crate::diagnostic_check::DiagnosticCheck;
-use crate::entries::{entry_name, gateway_targets, items, targets};
-use crate::facts::{AgentCheck, CheckFacts, ENTRIES, MESH_PROXIES, TRAFFIC};
+use crate::entries::{entry_name, gateway_targets, targets};
+use crate::facts::{AgentCheck, CheckFacts};
 use crate::known_services::KnownServices;
 use crate::mesh::empty_upstreams;
-use crate::services::changes::{MISSING_TIME, RESTART_TIME, removals};
-use crate::text::{field_text, listed, rounded_duration};
+use crate::services::changes::{MISSING_TIME, RESTART_TIME, change_age, removals};
+use crate::text::{listed, rounded_duration};
 use crate::verdict::{CheckProblem, CheckResult, CheckVerdict, fail_if_marked};
 
 pub(crate) const MESH_CHECKS: &[AgentCheck] = &[DiagnosticCheck {
@@ -26,7 +24,7 @@ fn gone(facts: &CheckFacts) -> CheckResult {
     for removal in removals(facts)?.into_values() {
         let name = &removal.name;
         let node = &removal.node;
-        let age = removal.age(facts);
+        let age = change_age(facts, removal);
         if known.has_instances(name) || !(RESTART_TIME..MISSING_TIME).contains(&age) {
             continue;
         }
@@ -68,14 +66,14 @@ fn failing_callers(
     known: &KnownServices,
     service: &str,
 ) -> Result<BTreeSet<String>, CheckVerdict> {
-    let calls = items(facts.response(TRAFFIC)?, "Calls").filter(|call| {
-        let number = |name: &str| call[name].as_u64().unwrap_or_default();
-        field_text(call, "Destination").eq_ignore_ascii_case(service)
-            && number("Failures") + number("Refusals") > 0
-            // Ignore calls that succeeded recently, for example through a failover or redirect.
-            && number("LastSuccessMillis") < facts.millis_before(RESTART_TIME / 2)
+    // Ignore calls that succeeded recently, for example through a failover or redirect.
+    let recent_millis = facts.millis_before(RESTART_TIME / 2);
+    let calls = facts.traffic()?.calls.iter().filter(|call| {
+        call.destination.eq_ignore_ascii_case(service)
+            && call.failures + call.refusals > 0
+            && call.last_success_millis < recent_millis
     });
-    let callers = calls.map(|call| field_text(call, "Source"));
+    let callers = calls.map(|call| call.source.clone());
     Ok(callers
         .filter(|caller| known.has_instances(caller))
         .collect())
@@ -83,19 +81,18 @@ fn failing_callers(
 
 /// Returns the services that have `service` as an upstream, and the config entries that route to it.
 fn dependents(facts: &CheckFacts, service: &str) -> Result<BTreeSet<String>, CheckVerdict> {
-    let is_service = |name: String| name.eq_ignore_ascii_case(service);
-    let proxies = items(facts.response(MESH_PROXIES)?, "Proxies");
-    let callers = proxies.filter(|proxy| empty_upstreams(proxy).any(is_service));
-    let mut found: BTreeSet<String> = callers.map(|proxy| field_text(proxy, "Service")).collect();
-    let (own, others): (Vec<&Value>, Vec<&Value>) =
-        facts.rows(ENTRIES)?.into_iter().partition(|entry| {
-            is_service(field_text(entry, "Name"))
-                && field_text(entry, "Kind").starts_with("service-")
-        });
+    let is_service = |name: &str| name.eq_ignore_ascii_case(service);
+    let proxies = facts.mesh_proxies()?.proxies.iter();
+    let callers = proxies.filter(|proxy| empty_upstreams(&proxy.upstreams).any(is_service));
+    let mut found: BTreeSet<String> = callers.map(|proxy| proxy.service.clone()).collect();
+    let (own, others): (Vec<_>, Vec<_>) = facts
+        .entries()?
+        .iter()
+        .partition(|entry| is_service(&entry.name) && entry.kind.starts_with("service-"));
     // A virtual service, which only routes to other services, does not need instances.
     let is_virtual = own
         .iter()
-        .any(|entry| entry["Redirect"].is_object() || !targets(entry).into_iter().all(is_service));
+        .any(|entry| entry.redirect.is_some() || !targets(entry).into_iter().all(is_service));
     if !is_virtual {
         let routes = others.into_iter().filter(|entry| {
             targets(entry)

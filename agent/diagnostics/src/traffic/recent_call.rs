@@ -3,13 +3,13 @@
 //! Determines which failures are a problem and whether the call has recovered.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Deref;
 use std::time::Duration;
 
-use serde::Deserialize;
-use serde_json::Value;
+use weft_api::tap::TappedRequestEntry;
 use weft_proto::traffic_names::CLIENTS;
 
-use crate::facts::{CheckFacts, REFUSALS, TRAFFIC};
+use crate::facts::CheckFacts;
 use crate::verdict::CheckVerdict;
 
 /// Minimum number of failed or retried requests per minute for a call to be reported.
@@ -49,9 +49,8 @@ const CLIENT_REASONS: [&str; 9] = [
     "proxy.wrong_protocol",
 ];
 
-/// A row of [`TRAFFIC`].
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, rename_all = "PascalCase")]
+/// The traffic from one service to another during the last minute.
+#[derive(Debug)]
 pub(super) struct RecentCall {
     pub(super) source: String,
     pub(super) destination: String,
@@ -65,78 +64,61 @@ pub(super) struct RecentCall {
     /// Number of requests, failures and rejections in each time step.
     series: Vec<[u64; 3]>,
     /// Recorded failures that are a problem, newest first.
-    #[serde(skip)]
     pub(super) samples: Vec<FailedRequest>,
-    #[serde(skip)]
     pub(super) is_from_gateway: bool,
     /// True if an intention explicitly denies requests of this call.
-    #[serde(skip)]
     pub(super) is_denied_on_purpose: bool,
-    #[serde(skip)]
     now_millis: u64,
 }
 
-/// A row of [`REFUSALS`].
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, rename_all = "PascalCase")]
-pub(super) struct FailedRequest {
-    pub(super) node: String,
-    source: String,
-    destination: String,
-    at_millis: u64,
-    took_micros: u64,
-    method: String,
-    pub(super) status: u64,
-    pub(super) reason: String,
-    pub(super) detail: String,
-    pub(super) cause: String,
-    progress: String,
-    rule: String,
-    audited: bool,
-    skipped: u64,
-}
-
-/// Deserializes a list in a response. Returns an empty vector if an older server omits the list.
-pub(super) fn typed_rows<'a, T: Deserialize<'a>>(list: &'a Value) -> Result<Vec<T>, CheckVerdict> {
-    let rows = Option::<Vec<T>>::deserialize(list);
-    rows.map(Option::unwrap_or_default)
-        .map_err(|why| CheckVerdict::skipped(format!("unexpected response: {why}")))
-}
+/// A failed request or connection that a proxy has recorded.
+#[derive(Debug)]
+pub(super) struct FailedRequest(TappedRequestEntry);
 
 impl RecentCall {
     /// Returns all calls with a known source service.
     pub(super) fn all(facts: &CheckFacts) -> Result<Vec<Self>, CheckVerdict> {
-        let traffic = facts.response(TRAFFIC);
-        let refusals = facts.response(REFUSALS);
+        let traffic = facts.traffic();
+        let refusals = facts.refusals();
         let traffic = traffic?;
         let refusals = refusals?;
-        let gateways: BTreeSet<String> = typed_rows::<Self>(&traffic["Clients"])?
-            .into_iter()
-            .map(|row| row.destination)
-            .collect();
+        let gateways: BTreeSet<_> = traffic.clients.iter().map(|row| &row.destination).collect();
         let mut samples: BTreeMap<_, Vec<FailedRequest>> = BTreeMap::new();
-        for row in typed_rows::<FailedRequest>(&refusals["Refusals"])? {
-            if !row.audited && row.end_millis() >= facts.millis_before(RECENT) {
+        for row in &refusals.refusals {
+            let sample = FailedRequest(row.clone());
+            if !sample.audited && sample.end_millis() >= facts.millis_before(RECENT) {
                 samples
-                    .entry((row.source.clone(), row.destination.clone()))
+                    .entry((&row.source, &row.destination))
                     .or_default()
-                    .push(row);
+                    .push(sample);
             }
         }
-        let mut calls = typed_rows::<Self>(&traffic["Calls"])?;
-        calls.retain(|call| {
-            !call.destination.is_empty() && !call.source.is_empty() && call.source != CLIENTS
+        let rows = traffic.calls.iter().filter(|row| {
+            !row.destination.is_empty() && !row.source.is_empty() && row.source != CLIENTS
         });
-        for call in &mut calls {
-            call.now_millis = facts.now.get();
-            call.is_from_gateway = gateways.contains(&call.source);
+        let calls = rows.map(|row| {
+            let mut call = Self {
+                source: row.source.clone(),
+                destination: row.destination.clone(),
+                requests: row.requests,
+                failures: row.failures,
+                retries: row.retries,
+                last_success_millis: row.last_success_millis,
+                reasons: row.reasons.clone(),
+                series: row.series.clone(),
+                samples: Vec::new(),
+                is_from_gateway: gateways.contains(&row.source),
+                is_denied_on_purpose: false,
+                now_millis: facts.now.get(),
+            };
             call.set_samples(
                 samples
-                    .remove(&(call.source.clone(), call.destination.clone()))
+                    .remove(&(&row.source, &row.destination))
                     .unwrap_or_default(),
             );
-        }
-        Ok(calls)
+            call
+        });
+        Ok(calls.collect())
     }
 
     fn set_samples(&mut self, mut samples: Vec<FailedRequest>) {
@@ -240,13 +222,21 @@ impl RecentCall {
     }
 }
 
+impl Deref for FailedRequest {
+    type Target = TappedRequestEntry;
+
+    fn deref(&self) -> &TappedRequestEntry {
+        &self.0
+    }
+}
+
 impl FailedRequest {
-    const fn end_millis(&self) -> u64 {
+    fn end_millis(&self) -> u64 {
         self.at_millis + self.took_micros / 1_000
     }
 
     /// Returns the number of requests that this sample represents.
-    pub(super) const fn count(&self) -> u64 {
+    pub(super) fn count(&self) -> u64 {
         1 + self.skipped
     }
 

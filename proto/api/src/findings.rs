@@ -1,0 +1,64 @@
+//! Responses of `/v1/agent/findings` and `/v1/internal/ui/diagnostics`.
+
+use serde::Deserialize;
+
+use crate::observation::ObservationCoverage;
+
+/// The response of `/v1/agent/findings`.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct AgentFindingsResponse {
+    pub findings: Vec<AgentFindingEntry>,
+}
+
+/// A problem that the agent found, without the details that require a token.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct AgentFindingEntry {
+    /// ID of the diagnostic check.
+    #[serde(rename = "ID")]
+    pub id: String,
+    /// `warning` or `critical`.
+    pub status: String,
+    pub detail: String,
+    pub hint: String,
+}
+
+/// The response of `/v1/internal/ui/diagnostics`.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct ClusterFindingsResponse {
+    /// The findings, with each cause before its consequences.
+    pub findings: Vec<ClusterFindingEntry>,
+    #[serde(flatten)]
+    pub coverage: ObservationCoverage,
+}
+
+/// A problem that was found on one node or in the whole cluster.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct ClusterFindingEntry {
+    /// Empty for a cluster-wide finding.
+    pub node: String,
+    /// ID of the diagnostic check.
+    #[serde(rename = "ID")]
+    pub id: String,
+    /// `warning` or `critical`.
+    pub status: String,
+    pub detail: String,
+    pub hint: String,
+    pub subject: FindingSubjectEntry,
+    /// Possible root causes.
+    pub suspects: Vec<FindingSubjectEntry>,
+}
+
+/// The object that a finding refers to.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct FindingSubjectEntry {
+    /// `service`, `node`, `entry`, `call` or `check`.
+    pub kind: String,
+    pub name: String,
+    /// The calling service, if `kind` is `call`.
+    pub source: String,
+}
