@@ -1,14 +1,13 @@
 //! Reports container status through the `/v1/agent/containers` endpoint, a metric and the log.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-use serde::Serialize;
 use serde_json::{Value, json};
+use weft_api::containers::{AgentContainersResponse, LabeledContainerEntry, ProjectContainerEntry};
 
 use crate::container::{Container, NetworkMode, RunningContainer, published};
 use crate::instances::PlannedContainer;
@@ -33,56 +32,37 @@ pub struct ContainerStatus {
     pub problems: Vec<String>,
 }
 
-/// A running container of a Compose project, with or without weft's labels.
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub(crate) struct ComposeContainerStatus {
-    name: String,
-    project: String,
-    compose_service: String,
-    /// Catalog key of the container's service, or empty if it is not registered.
-    service: String,
-    in_mesh: bool,
-    labels: BTreeMap<String, String>,
-    /// Published ports, excluding ports published only on loopback.
-    published_ports: BTreeSet<u16>,
-    #[serde(rename = "UDPPorts")]
-    udp_ports: Vec<u16>,
-    network_mode: &'static str,
-}
-
-impl ComposeContainerStatus {
-    /// Builds the status of a container. Returns `None` if the container belongs to no Compose project.
-    pub(crate) fn of(
-        container: &Container,
-        state: &RunningContainer,
-        planned: &PlannedContainer,
-    ) -> Option<Self> {
-        let project = Some(container.compose_label("project")).filter(|name| !name.is_empty())?;
-        let mut labels = container.labels.clone();
-        labels.retain(|name, _| name.starts_with("weft."));
-        Some(Self {
-            name: container.name.clone(),
-            project: project.to_owned(),
-            compose_service: container.compose_label("service").to_owned(),
-            service: planned
-                .instances
-                .first()
-                .map(|one| one.service.name.clone())
-                .unwrap_or_default(),
-            in_mesh: planned.requests_mesh,
-            labels,
-            published_ports: published(&state.ports, false)
-                .chain(published(&state.udp_ports, false))
-                .collect(),
-            udp_ports: state.udp_ports.keys().copied().collect(),
-            network_mode: match container.network_mode {
-                NetworkMode::Own => "",
-                NetworkMode::Host => "host",
-                NetworkMode::Container(_) => "container",
-            },
-        })
-    }
+/// Builds the status of a container. Returns `None` if the container belongs to no Compose project.
+pub(crate) fn project_container(
+    container: &Container,
+    state: &RunningContainer,
+    planned: &PlannedContainer,
+) -> Option<ProjectContainerEntry> {
+    let project = Some(container.compose_label("project")).filter(|name| !name.is_empty())?;
+    let mut labels = container.labels.clone();
+    labels.retain(|name, _| name.starts_with("weft."));
+    Some(ProjectContainerEntry {
+        name: container.name.clone(),
+        project: project.to_owned(),
+        compose_service: container.compose_label("service").to_owned(),
+        service: planned
+            .instances
+            .first()
+            .map(|one| one.service.name.clone())
+            .unwrap_or_default(),
+        in_mesh: planned.requests_mesh,
+        labels,
+        published_ports: published(&state.ports, false)
+            .chain(published(&state.udp_ports, false))
+            .collect(),
+        udp_ports: state.udp_ports.keys().copied().collect(),
+        network_mode: match container.network_mode {
+            NetworkMode::Own => "",
+            NetworkMode::Host => "host",
+            NetworkMode::Container(_) => "container",
+        }
+        .to_owned(),
+    })
 }
 
 /// The container statuses last reported by the watcher. Clones share the same state.
@@ -90,7 +70,7 @@ impl ComposeContainerStatus {
 pub struct ContainerStatuses {
     /// The per-container statuses, and the problems that affect the whole host.
     last: Arc<Mutex<(Vec<ContainerStatus>, Vec<String>)>>,
-    projects: Arc<Mutex<Vec<ComposeContainerStatus>>>,
+    projects: Arc<Mutex<Vec<ProjectContainerEntry>>>,
     counts: Family<[(&'static str, &'static str); 1], Gauge>,
 }
 
@@ -106,11 +86,23 @@ impl ContainerStatuses {
     #[must_use]
     pub fn to_json(&self) -> Value {
         let (containers, problems) = &*self.last.lock();
-        let containers: Vec<_> = containers.iter().map(|one| json!({"ID": one.id, "Name": one.name, "Services": one.services, "State": one.state, "Problems": one.problems})).collect();
-        json!({"Enabled": true, "Containers": containers, "Problems": problems, "Projects": *self.projects.lock()})
+        let containers = containers.iter().map(|container| LabeledContainerEntry {
+            id: container.id.clone(),
+            name: container.name.clone(),
+            services: container.services.clone(),
+            state: container.state.to_owned(),
+            problems: container.problems.clone(),
+        });
+        let response = AgentContainersResponse {
+            enabled: true,
+            containers: containers.collect(),
+            problems: problems.clone(),
+            projects: Some(self.projects.lock().clone()),
+        };
+        json!(response)
     }
 
-    pub(crate) fn set_projects(&self, containers: Vec<ComposeContainerStatus>) {
+    pub(crate) fn set_projects(&self, containers: Vec<ProjectContainerEntry>) {
         *self.projects.lock() = containers;
     }
 

@@ -32,7 +32,7 @@ use crate::protection::{
 };
 use crate::registration::{health_check_id, port_check_id};
 use crate::shared_network;
-use crate::status::{ComposeContainerStatus, ContainerStatus, ContainerStatuses};
+use crate::status::{ContainerStatus, ContainerStatuses, project_container};
 
 /// Interval between full resyncs with the engine, independent of events.
 const FULL_READ_INTERVAL: Duration = Duration::from_secs(10);
@@ -328,9 +328,9 @@ impl ContainerWatcher {
         for (container, state, one) in &planned {
             statuses.extend(self.status(container, state, one, now).await);
         }
-        let projects = planned.iter().filter_map(|(container, state, one)| {
-            ComposeContainerStatus::of(container, state, one)
-        });
+        let projects = planned
+            .iter()
+            .filter_map(|(container, state, one)| project_container(container, state, one));
         self.config.statuses.set_projects(projects.collect());
         let pause = match statuses.iter().any(|one| one.state == "starting") {
             true => STARTING_PAUSE,

@@ -2,17 +2,19 @@
 
 use std::collections::BTreeMap;
 
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 /// The response of `/v1/agent/connect/edges`.
-#[derive(Clone, Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct AgentEdgesResponse {
+    /// Length of the period that the counts cover.
+    pub window_seconds: f64,
     pub edges: Vec<AgentEdgeEntry>,
 }
 
 /// Traffic between two services, as counted by a proxy on the queried agent.
-#[derive(Clone, Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct AgentEdgeEntry {
     /// `inbound` or `outbound`.

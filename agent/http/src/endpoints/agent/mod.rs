@@ -20,6 +20,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use http::StatusCode;
+use weft_api::containers::AgentContainersResponse;
 use weft_catalog::acl::AclResource;
 use weft_catalog::filter::{Selectable, SelectedValue, SelectorType};
 use weft_cluster::{MemberDiagnosis, PoolMember, PoolMembership};
@@ -39,7 +40,7 @@ const NO_COORDINATE: &str =
     r#"{"Adjustment":0,"Error":1.5,"Height":0.00001,"Vec":[0,0,0,0,0,0,0,0]}"#;
 
 pub(crate) async fn containers(call: ApiCall) -> Result<ApiReply, ApiError> {
-    let off = || serde_json::json!({"Enabled": false, "Containers": [], "Problems": []});
+    let off = || serde_json::json!(AgentContainersResponse::default());
     let report = call
         .api
         .containers

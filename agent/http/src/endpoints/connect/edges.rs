@@ -6,7 +6,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use serde_json::{Value, json};
+use serde_json::json;
+use weft_api::traffic::{AgentEdgeEntry, AgentEdgesResponse};
 use weft_proto::duration;
 use weft_proxy::observe::telemetry::{PairMetrics, ServicePair, TrafficDirection};
 
@@ -61,8 +62,11 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
     let rows = rows
         .iter()
         .map(|(pair, (counts, open))| row(pair, counts, *open, seconds));
-    let answer = json!({"WindowSeconds": rounded(seconds), "Edges": rows.collect::<Vec<_>>()});
-    Ok(ApiReply::json(answer.to_string()))
+    let response = AgentEdgesResponse {
+        window_seconds: rounded(seconds),
+        edges: rows.collect(),
+    };
+    Ok(ApiReply::json(json!(response).to_string()))
 }
 
 /// Clears the remote service in `pair`, so that all traffic to or from the local service is aggregated.
@@ -79,7 +83,7 @@ fn without_remote_service(pair: ServicePair) -> ServicePair {
     }
 }
 
-fn row(pair: &ServicePair, counts: &PairMetrics, open: u64, seconds: f64) -> Value {
+fn row(pair: &ServicePair, counts: &PairMetrics, open: u64, seconds: f64) -> AgentEdgeEntry {
     let per_second = |count: u64| {
         if seconds > 0.0 {
             rounded(count as f64 / seconds)
@@ -92,25 +96,53 @@ fn row(pair: &ServicePair, counts: &PairMetrics, open: u64, seconds: f64) -> Val
         let time = requests.within(share);
         time.map(|time| rounded(time.as_secs_f64() * 1_000.0))
     };
-    json!({
-        "Direction": pair.direction.name(),
-        "Source": &*pair.source,
-        "Destination": &*pair.destination,
-        "Requests": requests.count(),
-        "RequestsPerSecond": per_second(requests.count()),
-        "Failures": requests.failures(),
-        "P50Millis": within(0.5),
-        "P95Millis": within(0.95),
-        "P99Millis": within(0.99),
-        "Retries": counts.retries.0,
-        "ConnectionsOpen": open,
-        "ConnectionsOpened": counts.opened,
-        "RequestBytesPerSecond": per_second(counts.request_bytes),
-        "ResponseBytesPerSecond": per_second(counts.response_bytes),
-        "Reasons": counts.reasons,
-    })
+    let reasons = counts.reasons.iter();
+    AgentEdgeEntry {
+        direction: pair.direction.name().to_owned(),
+        source: pair.source.to_string(),
+        destination: pair.destination.to_string(),
+        requests: requests.count(),
+        requests_per_second: per_second(requests.count()),
+        failures: requests.failures(),
+        retries: counts.retries.0,
+        p50_millis: within(0.5),
+        p95_millis: within(0.95),
+        p99_millis: within(0.99),
+        connections_open: i64::try_from(open).unwrap_or(i64::MAX),
+        connections_opened: counts.opened,
+        request_bytes_per_second: per_second(counts.request_bytes),
+        response_bytes_per_second: per_second(counts.response_bytes),
+        reasons: reasons
+            .map(|(reason, count)| ((*reason).to_owned(), *count))
+            .collect(),
+    }
 }
 
 fn rounded(number: f64) -> f64 {
     (number * 1_000.0).round() / 1_000.0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn idle_edge_has_all_fields_and_null_latencies() {
+        let pair = ServicePair {
+            direction: TrafficDirection::Inbound,
+            source: "web".into(),
+            destination: "db".into(),
+            instance: "".into(),
+        };
+        let expected = json!({
+            "Direction": "inbound", "Source": "web", "Destination": "db", "Requests": 0,
+            "RequestsPerSecond": 0.0, "Failures": 0, "P50Millis": null, "P95Millis": null,
+            "P99Millis": null, "Retries": 0, "ConnectionsOpen": 2, "ConnectionsOpened": 0,
+            "RequestBytesPerSecond": 0.0, "ResponseBytesPerSecond": 0.0, "Reasons": {},
+        });
+        assert_eq!(
+            json!(row(&pair, &PairMetrics::default(), 2, 60.0)),
+            expected
+        );
+    }
 }
