@@ -8,7 +8,7 @@ use weft_identity::CertificateFields;
 use weft_proto::v1;
 use weft_proxy::data_plane::SnapshotFault;
 use weft_proxy::plan::passthrough::PassthroughPlan;
-use weft_proxy::plan::{BranchPlan, EndpointPlan, EndpointSet, UpstreamPlan};
+use weft_proxy::plan::{BranchPlan, EndpointPlan, EndpointSet, ServicePlan, UpstreamPlan};
 
 use crate::compile::compiled_mesh::{CompiledMesh, RunningTerminatingGateway};
 use crate::problem::{ProblemSeverity, ProxyProblem};
@@ -88,63 +88,7 @@ pub(crate) fn proxy_statuses(
     let mut rows: BTreeMap<String, ProxyStatus> = BTreeMap::new();
     let plans = made.plans();
     for plan in plans.filter(|plan| plan.registration() == plan.id) {
-        let listed = plan
-            .upstreams
-            .iter()
-            .filter(|upstream| !is_for_additional_ports(upstream));
-        let upstreams = listed.map(|upstream| UpstreamStatus {
-            name: upstream.name.to_string(),
-            bind: upstream.bind.to_string(),
-            endpoints: endpoints(&upstream.branches),
-        });
-        let is_gateway = made.gateway_ids.contains(&plan.id);
-        let passthrough = plan.passthrough.as_ref();
-        let gateway_addresses = gateway_addresses(plan);
-        let inbound = plan.inbound.as_ref();
-        let listen = inbound.map(|inbound| inbound.bind.to_string());
-        rows.insert(
-            plan.id.clone(),
-            ProxyStatus {
-                id: plan.id.clone(),
-                service: plan.name.to_string(),
-                run_by: made
-                    .external_proxies
-                    .get(&plan.id)
-                    .map(|(_, other)| other.describe())
-                    .unwrap_or_default(),
-                listen: listen
-                    .or_else(|| gateway_addresses.first().cloned())
-                    .unwrap_or_default(),
-                gateway_addresses,
-                index: made.snapshot.index,
-                applied_index: 0,
-                intentions_index: if is_gateway {
-                    // Gateways do not enforce intentions, because their clients are outside the mesh.
-                    Some(made.snapshot.index)
-                } else {
-                    inbound.and_then(|inbound| inbound.intentions.index)
-                },
-                leaf_serial: plan
-                    .leaf
-                    .as_ref()
-                    .map(|leaf| leaf.serial.clone())
-                    .unwrap_or_default(),
-                leaf_not_after: made
-                    .leaves_expire_at
-                    .get(&plan.id)
-                    .copied()
-                    .unwrap_or_default(),
-                is_passthrough: passthrough.is_some(),
-                serves_clients: is_gateway && passthrough.is_none(),
-                certificates: served_certificates(plan),
-                upstreams: match (passthrough, is_gateway) {
-                    (Some(listener), _) => routes(listener),
-                    (None, true) => called_services(&plan.upstreams),
-                    (None, false) => upstreams.collect(),
-                },
-                problems: Vec::new(),
-            },
-        );
+        rows.insert(plan.id.clone(), plan_status(made, plan));
     }
     for (id, gateway) in &made.terminating {
         let row = terminating_gateway(made, id, gateway);
@@ -168,38 +112,102 @@ pub(crate) fn proxy_statuses(
         row.problems.extend(problems.iter().cloned());
     }
     for row in rows.values_mut() {
-        // A fault without a service ID applies to all proxies that this agent runs.
-        let is_ours = row.run_by.is_empty();
-        let proxy_faults: Vec<&SnapshotFault> = faults
-            .iter()
-            .filter(|fault| (is_ours && fault.service.is_empty()) || fault.service == row.id)
-            .collect();
-        let is_rejected = row.problems.iter().any(|it| it.reason == ENVOY_REJECTED);
-        row.applied_index = if proxy_faults.is_empty() && !is_rejected {
-            row.index
-        } else {
-            let was = before.iter().find(|was| was.id == row.id);
-            was.map_or(0, |was| was.applied_index)
-        };
-        let mut all = std::mem::take(&mut row.problems);
-        // Skip faults with a reason that the compiler has already reported, because the compiler's message is more
-        // precise.
-        let proxy_faults = proxy_faults.into_iter();
-        let new_fault =
-            proxy_faults.filter(|fault| !all.iter().any(|known| known.reason == fault.reason));
-        let new_fault: Vec<_> = new_fault
-            .map(|fault| ProxyProblem {
-                reason: fault.reason,
-                detail: fault.detail.clone(),
-                severity: ProblemSeverity::Critical,
-            })
-            .collect();
-        all.extend(new_fault);
-        all.sort();
-        all.dedup();
-        row.problems = all;
+        apply_faults(row, faults, before);
     }
     rows.into_values().collect()
+}
+
+/// Builds the status of a proxy from its plan, without its problems and its applied index.
+fn plan_status(made: &CompiledMesh, plan: &ServicePlan) -> ProxyStatus {
+    let listed = plan
+        .upstreams
+        .iter()
+        .filter(|upstream| !is_for_additional_ports(upstream));
+    let upstreams = listed.map(|upstream| UpstreamStatus {
+        name: upstream.name.to_string(),
+        bind: upstream.bind.to_string(),
+        endpoints: endpoints(&upstream.branches),
+    });
+    let is_gateway = made.gateway_ids.contains(&plan.id);
+    let passthrough = plan.passthrough.as_ref();
+    let gateway_addresses = gateway_addresses(plan);
+    let inbound = plan.inbound.as_ref();
+    let listen = inbound.map(|inbound| inbound.bind.to_string());
+    ProxyStatus {
+        id: plan.id.clone(),
+        service: plan.name.to_string(),
+        run_by: made
+            .external_proxies
+            .get(&plan.id)
+            .map(|(_, other)| other.describe())
+            .unwrap_or_default(),
+        listen: listen
+            .or_else(|| gateway_addresses.first().cloned())
+            .unwrap_or_default(),
+        gateway_addresses,
+        index: made.snapshot.index,
+        applied_index: 0,
+        intentions_index: if is_gateway {
+            // Gateways do not enforce intentions, because their clients are outside the mesh.
+            Some(made.snapshot.index)
+        } else {
+            inbound.and_then(|inbound| inbound.intentions.index)
+        },
+        leaf_serial: plan
+            .leaf
+            .as_ref()
+            .map(|leaf| leaf.serial.clone())
+            .unwrap_or_default(),
+        leaf_not_after: made
+            .leaves_expire_at
+            .get(&plan.id)
+            .copied()
+            .unwrap_or_default(),
+        is_passthrough: passthrough.is_some(),
+        serves_clients: is_gateway && passthrough.is_none(),
+        certificates: served_certificates(plan),
+        upstreams: match (passthrough, is_gateway) {
+            (Some(listener), _) => routes(listener),
+            (None, true) => called_services(&plan.upstreams),
+            (None, false) => upstreams.collect(),
+        },
+        problems: Vec::new(),
+    }
+}
+
+/// Adds the data plane's faults to the problems of a proxy, and sets its applied index. The index keeps its value from
+/// `before` while the proxy has a fault.
+fn apply_faults(row: &mut ProxyStatus, faults: &[SnapshotFault], before: &[ProxyStatus]) {
+    // A fault without a service ID applies to all proxies that this agent runs.
+    let is_ours = row.run_by.is_empty();
+    let proxy_faults: Vec<&SnapshotFault> = faults
+        .iter()
+        .filter(|fault| (is_ours && fault.service.is_empty()) || fault.service == row.id)
+        .collect();
+    let is_rejected = row.problems.iter().any(|it| it.reason == ENVOY_REJECTED);
+    row.applied_index = if proxy_faults.is_empty() && !is_rejected {
+        row.index
+    } else {
+        let was = before.iter().find(|was| was.id == row.id);
+        was.map_or(0, |was| was.applied_index)
+    };
+    let mut all = std::mem::take(&mut row.problems);
+    // Skip faults with a reason that the compiler has already reported, because the compiler's message is more
+    // precise.
+    let proxy_faults = proxy_faults.into_iter();
+    let new_fault =
+        proxy_faults.filter(|fault| !all.iter().any(|known| known.reason == fault.reason));
+    let new_fault: Vec<_> = new_fault
+        .map(|fault| ProxyProblem {
+            reason: fault.reason,
+            detail: fault.detail.clone(),
+            severity: ProblemSeverity::Critical,
+        })
+        .collect();
+    all.extend(new_fault);
+    all.sort();
+    all.dedup();
+    row.problems = all;
 }
 
 /// Builds the status of a terminating gateway from the plans of its linked services. Shows the leaf certificate that
@@ -254,7 +262,7 @@ fn terminating_gateway(
 
 /// Returns `true` if the upstream is a duplicate of a service's first upstream that covers the additional ports of its
 /// containers.
-fn is_for_additional_ports(upstream: &weft_proxy::plan::UpstreamPlan) -> bool {
+fn is_for_additional_ports(upstream: &UpstreamPlan) -> bool {
     let mut targets = upstream.branches.iter().flat_map(|branch| &branch.targets);
     upstream.name != upstream.service()
         && targets
@@ -263,7 +271,7 @@ fn is_for_additional_ports(upstream: &weft_proxy::plan::UpstreamPlan) -> bool {
 
 /// Returns the validity periods of a gateway's certificates and trusted CAs. For a CA bundle, the certificate that
 /// expires last is used.
-fn served_certificates(plan: &weft_proxy::plan::ServicePlan) -> Vec<v1::ServedCertificate> {
+fn served_certificates(plan: &ServicePlan) -> Vec<v1::ServedCertificate> {
     let mut by_source = BTreeMap::new();
     let listeners = plan.gateway_ports.iter().flat_map(|port| &port.listeners);
     for tls in listeners.filter_map(|listener| listener.tls.as_ref()) {
@@ -354,7 +362,7 @@ fn endpoints(branches: &[BranchPlan]) -> Vec<EndpointSet> {
     targets.map(|target| target.endpoints.clone()).collect()
 }
 
-fn gateway_addresses(plan: &weft_proxy::plan::ServicePlan) -> Vec<String> {
+fn gateway_addresses(plan: &ServicePlan) -> Vec<String> {
     let ports = plan.gateway_ports.iter();
     let passed = plan.passthrough.iter().flat_map(|listener| &listener.ports);
     let addresses = ports
@@ -366,8 +374,6 @@ fn gateway_addresses(plan: &weft_proxy::plan::ServicePlan) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
-
-    use weft_proxy::plan::ServicePlan;
 
     use super::*;
 
