@@ -15,7 +15,7 @@ use weft_proto::json::JsonWriter;
 use weft_proto::v1::{self, ConfigEntryVerb, stamped::Command};
 use weft_proxy::config::DestinationIntentions;
 
-use super::chain_routes::write_routes;
+use crate::endpoints::ui::observation::chain_routes::write_routes;
 use crate::endpoints::ui::observation::traffic::requests_per_minute;
 use crate::endpoints::ui::observation::{
     may_read_service, may_see_call, service_name, write_decimal,

@@ -1,7 +1,6 @@
 //! Endpoints for config entries and related features: dry runs, canaries and discovery chains.
 
 pub(crate) mod canary;
-pub(crate) mod chain_routes;
 pub(crate) mod config_entry;
 pub(crate) mod config_plan;
 pub(crate) mod config_txn;

@@ -7,8 +7,8 @@ use weft_catalog::acl::{AclAccess, AclResource};
 use weft_explain::similar_services;
 use weft_mesh::summarize_chain;
 
+use super::chain_routes::write_routes;
 use super::may_read_service;
-use crate::endpoints::config::chain_routes::write_routes;
 use crate::request::blocking::{ReadFeatures, ReadResult, read};
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;

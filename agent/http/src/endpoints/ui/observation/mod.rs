@@ -9,6 +9,7 @@
 pub(crate) mod anomalies;
 pub(crate) mod calls;
 pub(crate) mod chain;
+pub(crate) mod chain_routes;
 pub(crate) mod changes;
 pub(crate) mod diagnostics;
 pub(crate) mod events;

@@ -6,7 +6,7 @@ use weft_catalog::acl::AclResource;
 use weft_mesh::{ChainRoute, ChainShare, ChainTarget};
 use weft_proto::json::JsonWriter;
 
-use crate::endpoints::ui::observation::{HIDDEN, service_name, write_decimal};
+use super::{HIDDEN, service_name, write_decimal};
 use crate::request::call::ApiCall;
 
 /// Writes the routes in the order in which they are matched.
