@@ -242,8 +242,8 @@ async fn execute(call: &ApiCall, name: &str) -> Result<ApiReply, ApiError> {
                     &mut rows,
                 );
                 rows.truncate(limit);
-                let here = (call.api.deps.info.datacenter.as_str(), 0);
-                let reply = executed(call, &query, &rows, here);
+                let datacenter = &call.api.deps.info.datacenter;
+                let reply = executed(call, &query, &rows, datacenter, 0);
                 if rows.is_empty() && query.failover.is_some() {
                     *without_instances.lock() = Some(query);
                 }
@@ -396,7 +396,8 @@ fn executed(
     call: &ApiCall,
     query: &PreparedQuery,
     rows: &[InstanceHealth<'_>],
-    (datacenter, failovers): (&str, u64),
+    datacenter: &str,
+    failovers: u64,
 ) -> ApiReply {
     let reply = ApiReply::json_from(|json| {
         json.object(|json| {

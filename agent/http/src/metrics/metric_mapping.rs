@@ -246,7 +246,8 @@ fn dotted_path(route: &str) -> String {
 /// Collects the Consul metrics that have no corresponding weft metric, such as the number of members.
 fn unmapped_metrics(
     api: &HttpApi,
-    (resident_bytes, healthy): (Option<u64>, Option<bool>),
+    resident_bytes: Option<u64>,
+    healthy: Option<bool>,
 ) -> Vec<ConsulMetric> {
     let deps = &api.deps;
     let mut points = Vec::new();
@@ -308,14 +309,15 @@ fn unmapped_metrics(
     points
 }
 
-/// Collects all Consul-compatible metrics. `unmeasured` contains the resident memory of this process in bytes, and
-/// whether all servers are healthy.
+/// Collects all Consul-compatible metrics. `resident_bytes` is the resident memory of this process, and `healthy` is
+/// true if all servers are healthy.
 pub(crate) fn gather(
     api: &HttpApi,
     samples: &[MetricSample<'_>],
-    unmeasured: (Option<u64>, Option<bool>),
+    resident_bytes: Option<u64>,
+    healthy: Option<bool>,
 ) -> Vec<ConsulMetric> {
-    let mut points = unmapped_metrics(api, unmeasured);
+    let mut points = unmapped_metrics(api, resident_bytes, healthy);
     points.extend(from_table(samples));
     let mut requests = requests(samples);
     add_durations(api, &mut requests);

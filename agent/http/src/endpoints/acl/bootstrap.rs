@@ -132,7 +132,10 @@ async fn read_reset_index(path: &Path) -> u64 {
         }
     };
     text.trim().parse().unwrap_or_else(|_| {
-        tracing::warn!(file.path = %path.display(), "the reset file of the ACL bootstrap contains no index");
+        tracing::warn!(
+            file.path = %path.display(),
+            "the reset file of the ACL bootstrap contains no index"
+        );
         0
     })
 }

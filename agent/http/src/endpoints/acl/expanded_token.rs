@@ -63,11 +63,9 @@ pub(super) fn write_expanded_token(
     policies.add(
         reader,
         &token.policy_ids,
-        (
-            &token.service_identities,
-            &token.node_identities,
-            &token.templated_policies,
-        ),
+        &token.service_identities,
+        &token.node_identities,
+        &token.templated_policies,
     );
     let ids = token.role_ids.iter();
     let roles: Vec<_> = ids.filter_map(|id| reader.acl_role(id).rows).collect();
@@ -75,11 +73,9 @@ pub(super) fn write_expanded_token(
         policies.add(
             reader,
             &role.policy_ids,
-            (
-                &role.service_identities,
-                &role.node_identities,
-                &role.templated_policies,
-            ),
+            &role.service_identities,
+            &role.node_identities,
+            &role.templated_policies,
         );
     }
     json.object(|json| {
@@ -112,13 +108,6 @@ fn list_or_null<T>(
     }
 }
 
-/// Identities of a token or a role.
-type IdentityLists<'a> = (
-    &'a [v1::AclServiceIdentity],
-    &'a [v1::AclNodeIdentity],
-    &'a [v1::AclTemplatedPolicy],
-);
-
 /// Policies keyed by ID, including the synthetic policies generated for identities.
 #[derive(Default)]
 struct ExpandedPolicies(BTreeMap<String, v1::AclPolicy>);
@@ -128,7 +117,9 @@ impl ExpandedPolicies {
         &mut self,
         reader: StateReader<'_>,
         policy_ids: &[String],
-        (services, nodes, templated): IdentityLists<'_>,
+        services: &[v1::AclServiceIdentity],
+        nodes: &[v1::AclNodeIdentity],
+        templated: &[v1::AclTemplatedPolicy],
     ) {
         for policy in policy_ids
             .iter()

@@ -522,10 +522,10 @@ async fn observe_probe(
                     .iter()
                     .find(|report| report.node_name.eq_ignore_ascii_case(node));
                 report.is_some_and(|report| {
+                    // DNS explanations include the node's resolver diagnostics, so wait for the findings.
                     is_current(report, seen.now_millis)
-                    && !(probe.nodes.contains(node) && report.probes.is_empty())
-    // DNS explanations include the node's resolver diagnostics, so wait for the findings.
-    && (probe.dns_name.is_empty() || !report.are_findings_pending)
+                        && !(probe.nodes.contains(node) && report.probes.is_empty())
+                        && (probe.dns_name.is_empty() || !report.are_findings_pending)
                 })
             })
     };

@@ -162,7 +162,7 @@ impl MetricsSnapshot {
 
     fn points(&self, api: &HttpApi) -> Vec<ConsulMetric> {
         let resident_bytes = self.process.resident_bytes;
-        metric_mapping::gather(api, &self.samples(), (resident_bytes, self.healthy))
+        metric_mapping::gather(api, &self.samples(), resident_bytes, self.healthy)
     }
 }
 

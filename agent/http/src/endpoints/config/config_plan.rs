@@ -162,7 +162,7 @@ pub(super) async fn plan_reply(
         default_policy: call.api.config.default_intention_policy,
     };
     // Run on a blocking thread, because the comparison may resolve many discovery chains.
-    let compare = move || compare((&before, &after), &changed, &rates, &context);
+    let compare = move || compare(&before, &after, &changed, &rates, &context);
     let plan = tokio::task::spawn_blocking(compare).await;
     let plan = plan.map_err(|error| ApiError::internal("config.plan", error.to_string()))?;
     if plan.is_audited {
@@ -235,7 +235,8 @@ fn changes_routes(kind: Kind) -> bool {
 /// Compares two states that differ in the `changed` entries. `rates` contains the observed request rates between
 /// services.
 fn compare(
-    (before, after): (&CatalogState, &CatalogState),
+    before: &CatalogState,
+    after: &CatalogState,
     changed: &[(Kind, String)],
     rates: &CallRates,
     context: &PlanContext,
@@ -290,14 +291,15 @@ fn compare(
         }
     }
     if changed.iter().any(|(kind, _)| changes_decisions(*kind)) {
-        for (call, requests_per_minute) in &calls {
-            let outcome = |reader| call_outcome(reader, call, context.default_policy);
+        for ((source, destination), requests_per_minute) in &calls {
+            let outcome =
+                |reader| call_outcome(reader, source, destination, context.default_policy);
             let old = outcome(before);
             let new = outcome(after);
             if old.word != new.word {
                 plan.decisions.push(DecisionChange {
-                    source: call.0.clone(),
-                    destination: call.1.clone(),
+                    source: source.clone(),
+                    destination: destination.clone(),
                     before: old.word,
                     after: new.word,
                     requests_per_minute: *requests_per_minute,
@@ -338,7 +340,8 @@ fn known_calls(reader: StateReader<'_>, rates: &CallRates) -> CallRates {
 /// Evaluates the intentions for a call from `source` to `destination`.
 fn call_outcome(
     reader: StateReader<'_>,
-    (source, destination): &(String, String),
+    source: &str,
+    destination: &str,
     default: DefaultPolicy,
 ) -> CallOutcome {
     let caller = CallingService::from_label(source);

@@ -54,7 +54,7 @@ pub(super) async fn fail_over(
             ..query.clone()
         };
         let (reply, is_empty) =
-            execute_there(call, &query, token, limit, &state, (&datacenter, tried));
+            execute_there(call, &query, token, limit, &state, &datacenter, tried);
         last = Some(reply);
         if !is_empty {
             break;
@@ -95,12 +95,16 @@ fn execute_there(
     token: &QueryToken,
     limit: usize,
     state: &CatalogState,
-    origin: (&str, u64),
+    datacenter: &str,
+    failovers: u64,
 ) -> (ApiReply, bool) {
     let trace = ReadTrace::off();
     let mut rows = select(&state.read(&trace), query);
     rows.retain(|row| token.may_see(call, query, row));
     rows.shuffle(&mut *call.api.rng.lock());
     rows.truncate(limit);
-    (executed(call, query, &rows, origin), rows.is_empty())
+    (
+        executed(call, query, &rows, datacenter, failovers),
+        rows.is_empty(),
+    )
 }

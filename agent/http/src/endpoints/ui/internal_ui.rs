@@ -439,8 +439,12 @@ pub(crate) async fn overview(call: ApiCall) -> Result<ApiReply, ApiError> {
         json.object(|json| {
             json.key("Nodes")
                 .array(|json| write_tally(json, None, nodes, total));
-            json.key("Services").list(&services, write_named);
-            json.key("Checks").list(&checks, write_named);
+            json.key("Services").list(&services, |json, (name, tally)| {
+                write_named(json, *name, *tally)
+            });
+            json.key("Checks").list(&checks, |json, (name, tally)| {
+                write_named(json, *name, *tally)
+            });
         });
         ReadResult::exact(index, ApiReply::json(json.into_bytes()))
     })
@@ -452,9 +456,9 @@ fn write_name(json: &mut JsonWriter, name: ServiceName<'_>) {
     records::namespace(json, name.namespace());
 }
 
-fn write_named(json: &mut JsonWriter, (name, tally): (&ServiceName<'_>, &CheckCounts)) {
+fn write_named(json: &mut JsonWriter, name: ServiceName<'_>, tally: CheckCounts) {
     let total = tally.passing + tally.warning + tally.critical;
-    write_tally(json, Some(*name), *tally, total);
+    write_tally(json, Some(name), tally, total);
 }
 
 fn write_tally(

@@ -186,7 +186,7 @@ proptest! {
                     continue;
                 }
             };
-            let plan = compare((&before, &after), &[(change.kind, change.name.clone())], &rates, &context());
+            let plan = compare(&before, &after, &[(change.kind, change.name.clone())], &rates, &context());
             prop_assert_eq!(plan.omitted, 0);
             let now = fixture.catalog.state();
             for service in SERVICES {
@@ -223,10 +223,11 @@ fn plan_reports_denied_calls_when_audit_mode_is_disabled() {
         let entry = ParsedConfigEntry::parse(&json).unwrap();
         let before = fixture.catalog.state().clone();
         fixture.apply(Command::ConfigEntry(planned(&entry, false).command()));
-        let states = (&before, fixture.catalog.state());
+
         let rates = CallRates::default();
         compare(
-            states,
+            &before,
+            fixture.catalog.state(),
             &[(entry.kind, entry.name.clone())],
             &rates,
             &context(),
@@ -246,7 +247,7 @@ fn plan_reports_denied_calls_when_audit_mode_is_disabled() {
     let after = before.preview(Command::ConfigEntry(deletion.command()));
     let rates = CallRates::default();
     let of_mesh = &[(deletion.kind, deletion.name)];
-    let plan = compare((before, &after.unwrap()), of_mesh, &rates, &context());
+    let plan = compare(before, &after.unwrap(), of_mesh, &rates, &context());
     let decisions = plan.decisions.iter();
     let decisions = decisions.map(|one| (&*one.source, &*one.destination, one.before, one.after));
     let expected = [("a", "c", "allow", "deny"), ("b", "c", "allow", "deny")];

@@ -46,8 +46,9 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
     let rows = visible_requests(&call, refusals.collect(), false);
     let reply = ApiReply::json_from(|json| {
         json.object(|json| {
-            json.key("Refusals")
-                .list(&rows, |json, row| write_request(json, &call, *row));
+            json.key("Refusals").list(&rows, |json, (node, request)| {
+                write_request(json, &call, node, request)
+            });
             found.write_coverage(json, &call);
         });
     });
@@ -83,7 +84,8 @@ pub(super) fn visible_requests<'r>(
 pub(super) fn write_request(
     json: &mut JsonWriter,
     call: &ApiCall,
-    (node, request): RequestOfNode<'_>,
+    node: &str,
+    request: &v1::ObservedRequest,
 ) {
     let source = service_name(call, &request.source);
     let destination = service_name(call, &request.destination);

@@ -46,8 +46,9 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
     let reply = ApiReply::json_from(|json| {
         json.object(|json| {
             json.key("NowMillis").number(now);
-            json.key("Requests")
-                .list(&rows, |json, row| write_request(json, &call, *row));
+            json.key("Requests").list(&rows, |json, (node, request)| {
+                write_request(json, &call, node, request)
+            });
             found.write_coverage(json, &call);
         });
     });

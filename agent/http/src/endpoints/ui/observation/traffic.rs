@@ -149,12 +149,8 @@ fn rows(call: &ApiCall, calls: BTreeMap<(String, String), CallTraffic>) -> Vec<C
     rows
 }
 
-fn write_call(
-    json: &mut JsonWriter,
-    ((source, destination), traffic): &CallRow,
-    window: &TrafficWindow,
-    seconds: f64,
-) {
+fn write_call(json: &mut JsonWriter, row: &CallRow, window: &TrafficWindow, seconds: f64) {
+    let ((source, destination), traffic) = row;
     let total = &traffic.total;
     let [requests, failures, refusals] = total.sum();
     json.object(|json| {
