@@ -444,7 +444,7 @@ pub(super) static TABLE: &[RoutedHandler] = &[
         "Shows the current and the previous configuration of a proxy, without its private key.", "weft"),
     route(GET, "/v1/agent/connect/proxies/plan/", RequiredPermission::Named(&[(AclResource::Service, AclAccess::Write), (AclResource::Service, AclAccess::Read)]), &["hash", "wait"], to!(proxies::plan),
         "The configuration of a claimed proxy with its private key, for `weft connect proxy`; waits while it has this hash.", "weft"),
-    route(PUT, "/v1/agent/connect/proxies/hold/", SERVICE_WRITE, NONE, to!(proxies::hold),
+    route(PUT, "/v1/agent/connect/proxies/hold/", SERVICE_WRITE, NONE, to!(proxies::claim),
         "Claims a proxy for another program for a limited time; returns once this agent has released its ports.", "weft"),
     route(DELETE, "/v1/agent/connect/proxies/hold/", SERVICE_WRITE, &["holder"], to!(proxies::release),
         "Releases a claim, so that this agent runs the proxy again.", "weft"),

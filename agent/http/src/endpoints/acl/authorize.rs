@@ -9,7 +9,7 @@ use weft_proto::json::decode;
 use weft_proto::service_name::ServiceName;
 
 use super::endpoint::{decode_failed, require_enabled};
-use super::right::parse_permission;
+use super::permission::parse_permission;
 use crate::request::body::schemas;
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
@@ -79,14 +79,14 @@ pub(crate) async fn check(mut call: ApiCall) -> Result<ApiReply, ApiError> {
         });
     }
     Ok(ApiReply::json_from(|json| {
-        json.list(&decided, |json, right| {
+        json.list(&decided, |json, permission| {
             json.object(|json| {
-                json.key("Resource").string(&right.resource);
-                if !right.segment.is_empty() {
-                    json.key("Segment").string(&right.segment);
+                json.key("Resource").string(&permission.resource);
+                if !permission.segment.is_empty() {
+                    json.key("Segment").string(&permission.segment);
                 }
-                json.key("Access").string(&right.access);
-                json.key("Allow").boolean(right.allowed);
+                json.key("Access").string(&permission.access);
+                json.key("Allow").boolean(permission.allowed);
             });
         });
     }))

@@ -23,7 +23,7 @@ use weft_proto::v1;
 
 use super::endpoint::{current_state, require_enabled};
 use super::expanded_token::default_policy;
-use super::right::parse_permission;
+use super::permission::parse_permission;
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::query::QueryString;
@@ -88,7 +88,7 @@ enum TokenOrigin {
 /// Inputs for explaining an authorization decision.
 struct DecisionFacts<'a> {
     state: &'a CatalogState,
-    right: &'a RequestedPermission,
+    permission: &'a RequestedPermission,
     token: Arc<v1::AclResolvedToken>,
     origin: TokenOrigin,
     authorizer: TokenAuthorizer,
@@ -112,25 +112,25 @@ struct AccessExplanation {
 
 pub(crate) async fn explain(call: ApiCall) -> Result<ApiReply, ApiError> {
     require_enabled(&call)?;
-    let mut right = RequestedPermission::parse(&call.query)?;
-    if right.resource.has_namespaces() && !is_default(call.namespace()) {
-        right.name = ServiceName::parse_in(call.namespace(), &right.name).to_string();
+    let mut permission = RequestedPermission::parse(&call.query)?;
+    if permission.resource.has_namespaces() && !is_default(call.namespace()) {
+        permission.name = ServiceName::parse_in(call.namespace(), &permission.name).to_string();
     }
     let state = current_state(&call).await?;
     let (token, origin) = find_token(&call, &state)?;
     let datacenter = &call.api.deps.info.datacenter;
     let Some(token) = token else {
-        let explanation = cause::of_unknown_token(&right, origin, datacenter);
-        return Ok(answer(&call, &right, None, &explanation));
+        let explanation = cause::of_unknown_token(&permission, origin, datacenter);
+        return Ok(answer(&call, &permission, None, &explanation));
     };
     let token = Arc::new(token);
     let defaults = call.api.deps.access.defaults();
     let authorizer = TokenAuthorizer::new(Arc::clone(&token), defaults);
     let facts = DecisionFacts {
         state: &state,
-        right: &right,
+        permission: &permission,
         origin,
-        path: right.decide(&authorizer),
+        path: permission.decide(&authorizer),
         authorizer,
         token,
         defaults,
@@ -140,7 +140,7 @@ pub(crate) async fn explain(call: ApiCall) -> Result<ApiReply, ApiError> {
         now: call.api.deps.clock.wall(),
     };
     let explanation = cause::explain(&facts);
-    Ok(answer(&call, &right, Some(&facts), &explanation))
+    Ok(answer(&call, &permission, Some(&facts), &explanation))
 }
 
 /// Finds the token to explain: the token selected by the `accessor` parameter if present, or else the request's token.
@@ -196,7 +196,7 @@ fn require_acl_read(call: &ApiCall) -> Result<(), ApiError> {
 
 fn answer(
     call: &ApiCall,
-    right: &RequestedPermission,
+    permission: &RequestedPermission,
     facts: Option<&DecisionFacts<'_>>,
     explanation: &AccessExplanation,
 ) -> ApiReply {
@@ -210,9 +210,9 @@ fn answer(
             json.key("AccessorID").string(accessor);
             let description = token.map_or("", |token| &token.description);
             json.key("Description").string(description);
-            json.key("Resource").string(right.resource.as_str());
-            json.key("Access").string(right.access.as_str());
-            json.key("Name").string(&right.name);
+            json.key("Resource").string(permission.resource.as_str());
+            json.key("Access").string(permission.access.as_str());
+            json.key("Name").string(&permission.name);
             json.key("Rule");
             match path.and_then(|path| path.deciding.as_ref()) {
                 Some(rule) => write_rule(json, rule),

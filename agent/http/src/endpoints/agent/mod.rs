@@ -216,39 +216,39 @@ fn write_fields(json: &mut JsonWriter, member: &PoolMember) {
     }
 }
 
-fn write_insight(json: &mut JsonWriter, insight: &MemberDiagnosis) {
+fn write_diagnosis(json: &mut JsonWriter, diagnosis: &MemberDiagnosis) {
     let text = |of: Duration| duration::format(Duration::from_millis(of.as_millis() as u64));
     json.object(|json| {
-        json.key("Since").string(&text(insight.since));
-        json.key("Incarnation").number(insight.incarnation);
-        json.key("Refutations").number(insight.refutations.into());
-        json.key("Suspected").boolean(insight.suspected);
+        json.key("Since").string(&text(diagnosis.since));
+        json.key("Incarnation").number(diagnosis.incarnation);
+        json.key("Refutations").number(diagnosis.refutations.into());
+        json.key("Suspected").boolean(diagnosis.suspected);
         json.key("AccusedBy")
-            .list(&insight.accusers, |json, (name, ago)| {
+            .list(&diagnosis.accusers, |json, (name, ago)| {
                 json.object(|json| {
                     json.key("Node").string(name);
                     json.key("Ago").string(&text(*ago));
                 });
             });
-        if let Some(fails_in) = insight.fails_in {
+        if let Some(fails_in) = diagnosis.fails_in {
             json.key("FailsIn").string(&text(fails_in));
         }
-        if let Some((ago, took)) = insight.probed {
+        if let Some((ago, took)) = diagnosis.probed {
             json.key("ProbedAgo").string(&text(ago));
             json.key("Answered").boolean(took.is_some());
             json.key("MissedProbes")
-                .number(insight.missed_probes.into());
+                .number(diagnosis.missed_probes.into());
             if let Some(took) = took {
                 json.key("RTT").string(&duration::format(took));
             }
         }
-        if let Some(ahead) = insight.clock_ahead_millis {
+        if let Some(ahead) = diagnosis.clock_ahead_millis {
             let sign = if ahead < 0 { "-" } else { "" };
             let size = duration::format(Duration::from_millis(ahead.unsigned_abs()));
             json.key("ClockAhead").string(&format!("{sign}{size}"));
         }
         json.key("Rivals")
-            .list(&insight.same_name_nodes, |json, at| {
+            .list(&diagnosis.same_name_nodes, |json, at| {
                 json.string(&at.to_string());
             });
     });
@@ -290,21 +290,23 @@ pub(crate) async fn members(call: ApiCall) -> Result<ApiReply, ApiError> {
         let reply = ApiReply::json_from(|json| json.list(shown, write_member));
         return Ok(call.mark_filtered(reply));
     }
-    let insights = match pool {
+    let diagnoses = match pool {
         Some(pool) => pool.diagnose().await,
         None => Vec::new(),
     };
     let shown = shown.map(|member| {
-        let of = insights.iter().find(|insight| insight.name == member.name);
+        let of = diagnoses
+            .iter()
+            .find(|diagnosis| diagnosis.name == member.name);
         (member, of)
     });
     let reply = ApiReply::json_from(|json| {
-        json.list(shown, |json, (member, insight)| {
+        json.list(shown, |json, (member, diagnosis)| {
             json.object(|json| {
                 write_fields(json, member);
-                if let Some(insight) = insight {
+                if let Some(diagnosis) = diagnosis {
                     json.key("Why");
-                    write_insight(json, insight);
+                    write_diagnosis(json, diagnosis);
                 }
             });
         });

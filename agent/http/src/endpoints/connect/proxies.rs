@@ -72,11 +72,11 @@ pub(crate) async fn plan(call: ApiCall) -> Result<ApiReply, ApiError> {
             call.guard
                 .allows(AclResource::Service, name.as_bytes(), access)
         };
-        let rights = ProxyPermissions {
+        let permissions = ProxyPermissions {
             may_read: &|name| allows(name, AclAccess::Read),
             may_write: &|name| allows(name, AclAccess::Write),
         };
-        Some(encode_plan_response(&plan.snapshot, &rights))
+        Some(encode_plan_response(&plan.snapshot, &permissions))
     };
     let is_new = |plans: &Arc<ExternalPlans>| current(plans).is_some_and(|(_, hash)| hash != known);
     let wait = if known.is_empty() {
@@ -113,7 +113,7 @@ const DEFAULT_CLAIM_TTL: Duration = Duration::from_secs(15);
 
 /// Handles `PUT /v1/agent/connect/proxies/hold/:id`, which claims a proxy for an external program. The program must
 /// renew the claim before its TTL expires.
-pub(crate) async fn hold(mut call: ApiCall) -> Result<ApiReply, ApiError> {
+pub(crate) async fn claim(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let id = claimable_proxy_id(&call)?;
     let body = call.optional_json(&schemas::mesh::PROXY_CLAIM).await?;
     let body = JsonObject::root(&body)?;
@@ -129,13 +129,13 @@ pub(crate) async fn hold(mut call: ApiCall) -> Result<ApiReply, ApiError> {
         })?,
     };
     let renews = body.flag("Renew")?;
-    let held = call
+    let claimed = call
         .api
         .deps
         .mesh
         .claim_proxy(&id, holder, ttl, renews)
         .await;
-    let ttl = held.map_err(|other| {
+    let ttl = claimed.map_err(|other| {
         let text = format!("proxy {id:?} is claimed by {other}");
         ApiError::new(StatusCode::CONFLICT, "proxy.held", text)
     })?;
@@ -156,8 +156,8 @@ pub(crate) async fn hold(mut call: ApiCall) -> Result<ApiReply, ApiError> {
 pub(crate) async fn release(call: ApiCall) -> Result<ApiReply, ApiError> {
     let id = claimable_proxy_id(&call)?;
     let holder = call.query.get("holder");
-    let was_held = call.api.deps.mesh.release_proxy(&id, holder);
-    Ok(ApiReply::json_from(|json| json.boolean(was_held)))
+    let was_claimed = call.api.deps.mesh.release_proxy(&id, holder);
+    Ok(ApiReply::json_from(|json| json.boolean(was_claimed)))
 }
 
 /// Returns the proxy ID from the URL path. Requires write access to the proxy's destination service, the same

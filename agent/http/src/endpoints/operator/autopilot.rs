@@ -80,8 +80,8 @@ impl AutopilotServers {
     /// Returns the number of voters that can fail without losing quorum.
     fn failure_tolerance(&self) -> u64 {
         let voters = self.peers.iter().filter(|peer| peer.voter);
-        let well = voters.clone().filter(|peer| peer.healthy).count();
-        well.saturating_sub(voters.count() / 2 + 1) as u64
+        let healthy = voters.clone().filter(|peer| peer.healthy).count();
+        healthy.saturating_sub(voters.count() / 2 + 1) as u64
     }
 }
 

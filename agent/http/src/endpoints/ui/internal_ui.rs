@@ -418,10 +418,10 @@ pub(crate) async fn overview(call: ApiCall) -> Result<ApiReply, ApiError> {
                 .iter()
                 .filter(|check| check.service_id.is_empty() || is_counted(check.service()))
             {
-                let tally = checks
+                let counts = checks
                     .entry(check.service().sibling(&check.name))
                     .or_default();
-                tally.count(&check.status);
+                counts.count(&check.status);
             }
         }
         let mut services: BTreeMap<ServiceName<'_>, CheckCounts> = BTreeMap::new();
@@ -431,19 +431,20 @@ pub(crate) async fn overview(call: ApiCall) -> Result<ApiReply, ApiError> {
                 continue;
             }
             for row in pass.reader.health_service(key).rows {
-                let tally = services.entry(name).or_default();
-                tally.count_worst(row.checks.iter().map(|check| check.status.as_str()));
+                let counts = services.entry(name).or_default();
+                counts.count_worst(row.checks.iter().map(|check| check.status.as_str()));
             }
         }
         let mut json = JsonWriter::with_capacity(services.len() * 96 + 512);
         json.object(|json| {
             json.key("Nodes")
-                .array(|json| write_tally(json, None, nodes, total));
-            json.key("Services").list(&services, |json, (name, tally)| {
-                write_named(json, *name, *tally)
-            });
-            json.key("Checks").list(&checks, |json, (name, tally)| {
-                write_named(json, *name, *tally)
+                .array(|json| write_counts(json, None, nodes, total));
+            json.key("Services")
+                .list(&services, |json, (name, counts)| {
+                    write_named(json, *name, *counts)
+                });
+            json.key("Checks").list(&checks, |json, (name, counts)| {
+                write_named(json, *name, *counts)
             });
         });
         ReadResult::exact(index, ApiReply::json(json.into_bytes()))
@@ -456,15 +457,15 @@ fn write_name(json: &mut JsonWriter, name: ServiceName<'_>) {
     records::namespace(json, name.namespace());
 }
 
-fn write_named(json: &mut JsonWriter, name: ServiceName<'_>, tally: CheckCounts) {
-    let total = tally.passing + tally.warning + tally.critical;
-    write_tally(json, Some(name), tally, total);
+fn write_named(json: &mut JsonWriter, name: ServiceName<'_>, counts: CheckCounts) {
+    let total = counts.passing + counts.warning + counts.critical;
+    write_counts(json, Some(name), counts, total);
 }
 
-fn write_tally(
+fn write_counts(
     json: &mut JsonWriter,
     name: Option<ServiceName<'_>>,
-    tally: CheckCounts,
+    counts: CheckCounts,
     total: u64,
 ) {
     json.object(|json| {
@@ -472,9 +473,9 @@ fn write_tally(
             write_name(json, name);
         }
         json.key("Total").number(total);
-        json.key("Passing").number(tally.passing);
-        json.key("Warning").number(tally.warning);
-        json.key("Critical").number(tally.critical);
+        json.key("Passing").number(counts.passing);
+        json.key("Warning").number(counts.warning);
+        json.key("Critical").number(counts.critical);
     });
 }
 
@@ -484,20 +485,20 @@ mod tests {
 
     #[test]
     fn count_worst_counts_each_item_under_worst_status() {
-        let mut tally = CheckCounts::default();
+        let mut counts = CheckCounts::default();
         for statuses in [
             &[][..],
             &["passing"],
             &["passing", "warning"],
             &["warning", "critical", "passing"],
         ] {
-            tally.count_worst(statuses.iter().copied());
+            counts.count_worst(statuses.iter().copied());
         }
         let expected = CheckCounts {
             passing: 2,
             warning: 1,
             critical: 1,
         };
-        assert_eq!(tally, expected);
+        assert_eq!(counts, expected);
     }
 }

@@ -23,7 +23,7 @@ const DATACENTERS_MAX: usize = 16;
 
 /// Builds the explanation for a token that does not exist.
 pub(super) fn of_unknown_token(
-    right: &RequestedPermission,
+    permission: &RequestedPermission,
     origin: TokenOrigin,
     datacenter: &str,
 ) -> AccessExplanation {
@@ -37,7 +37,7 @@ pub(super) fn of_unknown_token(
         cause: format!(
             "This cluster (datacenter {datacenter}) has no {token}: it was deleted, has expired, or belongs to another cluster."
         ),
-        fix: grant(right, None, v1::AclRuleAccess::Read, datacenter),
+        fix: grant(permission, None, v1::AclRuleAccess::Read, datacenter),
     }
 }
 
@@ -81,17 +81,18 @@ fn expired(facts: &DecisionFacts<'_>) -> AccessExplanation {
 }
 
 fn allowed(facts: &DecisionFacts<'_>) -> AccessExplanation {
-    let right = facts.right;
+    let permission = facts.permission;
     let Some(rule) = &facts.path.deciding else {
         return AccessExplanation {
             cause: format!(
-                "No rule of the token covers {right}. It is allowed only because default_policy is \"allow\"."
+                "No rule of the token covers {permission}. It is allowed only because default_policy is \"allow\"."
             ),
             fix: grant_to_token(facts),
         };
     };
     let cause = format!("{} allows it.", describe(rule));
-    let reads_service = right.resource == AclResource::Service && right.access == AclAccess::Read;
+    let reads_service =
+        permission.resource == AclResource::Service && permission.access == AclAccess::Read;
     let reads_nodes = facts
         .authorizer
         .allows_any(AclResource::Node, AclAccess::Read);
@@ -111,14 +112,14 @@ fn allowed(facts: &DecisionFacts<'_>) -> AccessExplanation {
 
 /// Explains a denial that occurred because the client sent no token. Returns `None` if a token was specified.
 fn explain_missing_token(facts: &DecisionFacts<'_>) -> Option<AccessExplanation> {
-    let right = facts.right;
+    let permission = facts.permission;
     let cause = match facts.origin {
         TokenOrigin::Accessor | TokenOrigin::Request => return None,
         TokenOrigin::Missing => format!(
-            "The request had no token, so it had the permissions of the anonymous token. These do not include {right}."
+            "The request had no token, so it had the permissions of the anonymous token. These do not include {permission}."
         ),
         TokenOrigin::AgentDefault => format!(
-            "The request had the `default` token of agent {}, which the agent uses for requests without a token. Its permissions do not include {right}.",
+            "The request had the `default` token of agent {}, which the agent uses for requests without a token. Its permissions do not include {permission}.",
             facts.agent
         ),
     };
@@ -137,7 +138,7 @@ fn limited_to_other_datacenter(facts: &DecisionFacts<'_>) -> Option<AccessExplan
     let (rule, other) = others.take(DATACENTERS_MAX).find_map(|other| {
         let there = facts.state.resolve_accessor(accessor, &other)?;
         let authorizer = TokenAuthorizer::new(Arc::new(there), facts.defaults);
-        let path = facts.right.decide(&authorizer);
+        let path = facts.permission.decide(&authorizer);
         if path.allowed {
             Some((path.deciding?, other))
         } else {
@@ -181,16 +182,16 @@ fn datacenters(reader: StateReader<'_>, token: &v1::AclToken) -> BTreeSet<String
 
 /// Explains a denial where the token has write access to a service but not to that service's intentions.
 fn explain_missing_intention_rule(facts: &DecisionFacts<'_>) -> Option<AccessExplanation> {
-    let right = facts.right;
+    let permission = facts.permission;
     let changes_intentions =
-        right.resource == AclResource::Intention && right.access == AclAccess::Write;
+        permission.resource == AclResource::Intention && permission.access == AclAccess::Write;
     if !changes_intentions || !token_allows(facts, AclResource::Service, AclAccess::Write) {
         return None;
     }
     Some(AccessExplanation {
         cause: format!(
             "The token has service:write on {:?}, which includes reading its intentions. Changing them needs `intentions = \"write\"` in a rule for the service.",
-            right.name
+            permission.name
         ),
         fix: grant_to_token(facts),
     })
@@ -204,10 +205,15 @@ fn explain_insufficient_rule(facts: &DecisionFacts<'_>) -> Option<AccessExplanat
     if denies {
         cause += " denies it.";
     } else {
-        cause += &format!(" does not give {} access.", facts.right.access.as_str());
+        cause += &format!(
+            " does not give {} access.",
+            facts.permission.access.as_str()
+        );
     }
     let mut others = facts.path.others.iter();
-    if let Some(loser) = others.find(|other| grants_sufficient_access(&other.rule, facts.right)) {
+    if let Some(loser) =
+        others.find(|other| grants_sufficient_access(&other.rule, facts.permission))
+    {
         let same_label =
             loser.rule.label == deciding.rule.label && loser.rule.prefix == deciding.rule.prefix;
         let precedence = if same_label {
@@ -219,7 +225,7 @@ fn explain_insufficient_rule(facts: &DecisionFacts<'_>) -> Option<AccessExplanat
         };
         cause += &format!(" {} would allow it, but {precedence}.", describe(loser));
     }
-    let removal = if denies && !is_replaceable(&deciding.rule, facts.right) {
+    let removal = if denies && !is_replaceable(&deciding.rule, facts.permission) {
         let trace = ReadTrace::off();
         remove_rule(facts.state.read(&trace), deciding)
     } else {
@@ -233,24 +239,27 @@ fn explain_insufficient_rule(facts: &DecisionFacts<'_>) -> Option<AccessExplanat
 
 /// Explains a denial where no rule matches the name.
 fn explain_no_matching_rule(facts: &DecisionFacts<'_>) -> AccessExplanation {
-    let right = facts.right;
-    let mut cause = format!("No rule of the token covers {right}, and default_policy is \"deny\".");
+    let permission = facts.permission;
+    let mut cause =
+        format!("No rule of the token covers {permission}, and default_policy is \"deny\".");
     let sources = &facts.token.sources;
     let mut rules = sources
         .iter()
         .flat_map(|source| source.rules.iter().map(move |rule| (source, rule)));
     let is_beginning = |rule: &v1::AclRule| {
         let label = &rule.label;
-        !rule.prefix && !label.is_empty() && right.name.starts_with(label.as_str())
+        !rule.prefix && !label.is_empty() && permission.name.starts_with(label.as_str())
     };
     let exact = rules.find(|(_, rule)| {
-        is_beginning(rule) && covers_resource(rule, right) && grants_sufficient_access(rule, right)
+        is_beginning(rule)
+            && covers_resource(rule, permission)
+            && grants_sufficient_access(rule, permission)
     });
     let has_identity = sources
         .iter()
         .any(|source| source.name.starts_with("service identity"));
     let of_identity = matches!(
-        right.resource,
+        permission.resource,
         AclResource::Service | AclResource::Node | AclResource::Intention
     );
     if let Some((source, rule)) = exact {
@@ -262,7 +271,7 @@ fn explain_no_matching_rule(facts: &DecisionFacts<'_>) -> AccessExplanation {
     } else if has_identity && !of_identity {
         cause += &format!(
             " A service identity grants permissions on its service and read access to services and nodes, but no permissions on {} resources.",
-            right.resource.as_str()
+            permission.resource.as_str()
         );
     }
     AccessExplanation {
@@ -272,28 +281,28 @@ fn explain_no_matching_rule(facts: &DecisionFacts<'_>) -> AccessExplanation {
 }
 
 /// Returns `true` if `rule` applies to the resource type of the requested permission.
-fn covers_resource(rule: &v1::AclRule, right: &RequestedPermission) -> bool {
-    rule_resource(right.resource) == rule.resource()
+fn covers_resource(rule: &v1::AclRule, permission: &RequestedPermission) -> bool {
+    rule_resource(permission.resource) == rule.resource()
 }
 
 /// Returns `true` if the rule's access level is sufficient for the requested permission, ignoring rule precedence.
-fn grants_sufficient_access(rule: &v1::AclRule, right: &RequestedPermission) -> bool {
-    let given = if right.resource == AclResource::Intention {
+fn grants_sufficient_access(rule: &v1::AclRule, permission: &RequestedPermission) -> bool {
+    let given = if permission.resource == AclResource::Intention {
         rule.intentions()
     } else {
         rule.access()
     };
     match given {
         v1::AclRuleAccess::Write => true,
-        v1::AclRuleAccess::List => right.access != AclAccess::Write,
-        v1::AclRuleAccess::Read => right.access == AclAccess::Read,
+        v1::AclRuleAccess::List => permission.access != AclAccess::Write,
+        v1::AclRuleAccess::Read => permission.access == AclAccess::Read,
         v1::AclRuleAccess::Deny | v1::AclRuleAccess::Unspecified => false,
     }
 }
 
 /// Returns `true` if the token has the given permission on the name that is being explained.
 fn token_allows(facts: &DecisionFacts<'_>, resource: AclResource, access: AclAccess) -> bool {
-    let name = facts.right.name.as_bytes();
+    let name = facts.permission.name.as_bytes();
     facts.authorizer.allows(resource, name, access).allowed
 }
 
@@ -305,7 +314,7 @@ fn grant_to_token(facts: &DecisionFacts<'_>) -> String {
         v1::AclRuleAccess::Read
     };
     let accessor = Some(facts.token.accessor_id.as_str());
-    grant(facts.right, accessor, service_access, facts.datacenter)
+    grant(facts.permission, accessor, service_access, facts.datacenter)
 }
 
 /// Formats a rule and its source for the start of a sentence, e.g. ``Policy "kv-ro" (`key "a" { policy = "read" }`)``.

@@ -38,14 +38,14 @@ const POLICY_FLAGS: GrantFlags = GrantFlags {
 /// Returns a command that grants a permission to the token `accessor`, or to a new token if `accessor` is `None`.
 /// `service_access` is the service access level to use in a rule that grants an intention permission.
 pub(super) fn grant(
-    right: &RequestedPermission,
+    permission: &RequestedPermission,
     accessor: Option<&str>,
     service_access: AclRuleAccess,
     datacenter: &str,
 ) -> String {
-    let name = &right.name;
-    let is_write = right.access == AclAccess::Write;
-    match right.resource {
+    let name = &permission.name;
+    let is_write = permission.access == AclAccess::Write;
+    match permission.resource {
         AclResource::Service if is_write && is_service_identity_name(name) => {
             token_command(accessor, SERVICE_FLAGS, name)
         }
@@ -53,8 +53,8 @@ pub(super) fn grant(
             token_command(accessor, NODE_FLAGS, &format!("{name}:{datacenter}"))
         }
         _ => {
-            let rule = needed_rule(right, service_access);
-            let policy = policy_name(right);
+            let rule = needed_rule(permission, service_access);
+            let policy = policy_name(permission);
             with_new_policy(accessor, &policy, rule)
         }
     }
@@ -97,16 +97,16 @@ fn token_command(accessor: Option<&str>, flags: GrantFlags, grant: &str) -> Stri
 }
 
 /// Builds the rule that grants the requested permission.
-fn needed_rule(right: &RequestedPermission, service_access: AclRuleAccess) -> v1::AclRule {
-    let resource = rule_resource(right.resource);
+fn needed_rule(permission: &RequestedPermission, service_access: AclRuleAccess) -> v1::AclRule {
+    let resource = rule_resource(permission.resource);
     // `AclRuleResource` variants declared after `Session` have no label.
     let has_label = i32::from(resource) <= i32::from(AclRuleResource::Session);
-    let access = match right.access {
+    let access = match permission.access {
         AclAccess::Read => AclRuleAccess::Read,
         AclAccess::List => AclRuleAccess::List,
         AclAccess::Write => AclRuleAccess::Write,
     };
-    let (access, intentions) = if right.resource == AclResource::Intention {
+    let (access, intentions) = if permission.resource == AclResource::Intention {
         (service_access, access)
     } else {
         (access, AclRuleAccess::Unspecified)
@@ -114,11 +114,12 @@ fn needed_rule(right: &RequestedPermission, service_access: AclRuleAccess) -> v1
     identity::in_namespace_of_label(v1::AclRule {
         resource: resource.into(),
         label: if has_label {
-            right.name.clone()
+            permission.name.clone()
         } else {
             String::new()
         },
-        prefix: has_label && (right.name.is_empty() || right.resource == AclResource::KeyPrefix),
+        prefix: has_label
+            && (permission.name.is_empty() || permission.resource == AclResource::KeyPrefix),
         access: access.into(),
         intentions: intentions.into(),
         ..v1::AclRule::default()
@@ -145,23 +146,23 @@ pub(super) const fn rule_resource(resource: AclResource) -> AclRuleResource {
 }
 
 /// Returns `true` if adding a rule for the requested permission would override the `existing` deny rule.
-pub(super) fn is_replaceable(existing: &v1::AclRule, right: &RequestedPermission) -> bool {
-    let new = needed_rule(right, AclRuleAccess::Read);
+pub(super) fn is_replaceable(existing: &v1::AclRule, permission: &RequestedPermission) -> bool {
+    let new = needed_rule(permission, AclRuleAccess::Read);
     (new.prefix, &new.label, &new.namespace)
         != (existing.prefix, &existing.label, &existing.namespace)
 }
 
 /// Returns a valid name for a policy that grants the permission, e.g. `service-write-web`.
-fn policy_name(right: &RequestedPermission) -> String {
-    let letters = right.name.chars().take(SLUG_CHARS_MAX);
+fn policy_name(permission: &RequestedPermission) -> String {
+    let letters = permission.name.chars().take(SLUG_CHARS_MAX);
     let slug = letters.map(|letter| match letter {
         'a'..='z' | 'A'..='Z' | '0'..='9' | '_' => letter,
         _ => '-',
     });
     let slug: String = slug.collect();
     let slug = slug.trim_matches('-');
-    let resource = right.resource.as_str();
-    let access = right.access.as_str();
+    let resource = permission.resource.as_str();
+    let access = permission.access.as_str();
     if slug.is_empty() {
         format!("{resource}-{access}")
     } else {
@@ -256,9 +257,9 @@ pub(super) fn recreate_token_command(reader: StateReader<'_>, accessor: &str) ->
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::endpoints::acl::right::parse_permission;
+    use crate::endpoints::acl::permission::parse_permission;
 
-    fn right(text: &str, name: &str) -> RequestedPermission {
+    fn permission(text: &str, name: &str) -> RequestedPermission {
         let (resource, access) = text.split_once(':').unwrap();
         let (resource, access) = parse_permission(resource, access).unwrap();
         RequestedPermission {
@@ -290,11 +291,16 @@ mod tests {
                 "weft acl token update -accessor-id a1 -append-node-identity n1:dc1",
             ),
         ] {
-            let found = grant(&right(kind, name), accessor, AclRuleAccess::Read, "dc1");
+            let found = grant(
+                &permission(kind, name),
+                accessor,
+                AclRuleAccess::Read,
+                "dc1",
+            );
             assert_eq!(found, command);
         }
         let found = grant(
-            &right("key:read", "it's/a"),
+            &permission("key:read", "it's/a"),
             Some("a1"),
             AclRuleAccess::Read,
             "dc1",
@@ -308,18 +314,18 @@ mod tests {
 
     #[test]
     fn suggested_rule_has_label_only_for_named_resources() {
-        let rule = needed_rule(&right("operator:read", "x"), AclRuleAccess::Read);
+        let rule = needed_rule(&permission("operator:read", "x"), AclRuleAccess::Read);
         assert_eq!((rule.label.as_str(), rule.prefix), ("", false));
-        let rule = needed_rule(&right("key:write-prefix", "app/"), AclRuleAccess::Read);
+        let rule = needed_rule(&permission("key:write-prefix", "app/"), AclRuleAccess::Read);
         assert_eq!((rule.label.as_str(), rule.prefix), ("app/", true));
-        let rule = needed_rule(&right("intention:write", "web"), AclRuleAccess::Write);
+        let rule = needed_rule(&permission("intention:write", "web"), AclRuleAccess::Write);
         assert_eq!(rule.access(), AclRuleAccess::Write);
         assert_eq!(rule.intentions(), AclRuleAccess::Write);
         let deny = v1::AclRule {
             label: "web".to_owned(),
             ..v1::AclRule::default()
         };
-        assert!(!is_replaceable(&deny, &right("service:read", "web")));
-        assert!(is_replaceable(&deny, &right("service:read", "web-2")));
+        assert!(!is_replaceable(&deny, &permission("service:read", "web")));
+        assert!(is_replaceable(&deny, &permission("service:read", "web-2")));
     }
 }

@@ -9,7 +9,7 @@ use weft_proto::traffic_names::CLIENTS;
 use weft_proto::v1;
 
 use super::traffic_counts::{
-    CallFigures, CallTraffic, STEP_SECONDS, STEPS_MAX, TrafficWindow, calls, received, take_clients,
+    CallMetrics, CallTraffic, STEP_SECONDS, STEPS_MAX, TrafficWindow, calls, received, take_clients,
 };
 use super::visibility::is_call_listed;
 use super::{
@@ -197,13 +197,13 @@ fn write_call(json: &mut JsonWriter, row: &CallRow, window: &TrafficWindow, seco
     });
 }
 
-fn write_series(json: &mut JsonWriter, metrics: &CallFigures) {
+fn write_series(json: &mut JsonWriter, metrics: &CallMetrics) {
     json.key("Series").list(&metrics.series, |json, step| {
         json.list(step, |json, count| json.number(*count));
     });
 }
 
-fn write_statuses(json: &mut JsonWriter, metrics: &CallFigures) {
+fn write_statuses(json: &mut JsonWriter, metrics: &CallMetrics) {
     json.key("ClientErrors").number(metrics.client_errors);
     json.key("Statuses").object(|json| {
         for (status, count) in &metrics.statuses {
@@ -212,7 +212,7 @@ fn write_statuses(json: &mut JsonWriter, metrics: &CallFigures) {
     });
 }
 
-fn write_step(json: &mut JsonWriter, metrics: &CallFigures) {
+fn write_step(json: &mut JsonWriter, metrics: &CallMetrics) {
     let [requests, failures, refusals] = metrics.sum();
     json.object(|json| {
         json.key("Requests").number(requests);

@@ -1,6 +1,6 @@
 //! Aggregates traffic metrics between services over a time window.
 //!
-//! A window is divided into fixed-length steps, and [`CallFigures`] holds the aggregated counters. This module also
+//! A window is divided into fixed-length steps, and [`CallMetrics`] holds the aggregated counters. This module also
 //! selects whether client-side or server-side counters are reported. It performs no authorization.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -74,7 +74,7 @@ pub(super) type StepTotals = [u64; 3];
 
 /// Traffic metrics aggregated over a window.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct CallFigures {
+pub(super) struct CallMetrics {
     /// Counts for each step of the window, oldest first.
     pub(super) series: Vec<StepTotals>,
     /// Histogram of request durations. See [`REQUEST_BOUNDS_MICROS`] for the bucket bounds.
@@ -93,7 +93,7 @@ pub(super) struct CallFigures {
     pub(super) reasons: BTreeMap<String, u64>,
 }
 
-impl CallFigures {
+impl CallMetrics {
     fn empty(window: &TrafficWindow) -> Self {
         Self {
             series: vec![StepTotals::default(); usize::try_from(window.steps).unwrap_or_default()],
@@ -240,9 +240,9 @@ fn add_all(ours: &mut [u64], theirs: &[u64]) {
 pub(super) struct CallTraffic {
     /// Metrics as measured by the source's proxies, so failures that succeeded on retry are not included. Falls back to
     /// the destination's metrics if no source proxy counted anything.
-    pub(super) total: CallFigures,
+    pub(super) total: CallMetrics,
     /// Metrics as measured by the destination's proxies, keyed by subset.
-    pub(super) subsets: BTreeMap<String, CallFigures>,
+    pub(super) subsets: BTreeMap<String, CallMetrics>,
 }
 
 impl CallTraffic {
@@ -271,12 +271,12 @@ pub(super) fn calls(window: &TrafficWindow, series: &[v1::CallSeries]) -> CallsB
             call.subsets.entry(one.subset.clone()).or_default()
         };
         if counts.series.is_empty() {
-            *counts = CallFigures::empty(window);
+            *counts = CallMetrics::empty(window);
         }
         counts.add_steps(window, &one.steps);
     }
     for call in calls.values_mut() {
-        let mut called = CallFigures::empty(window);
+        let mut called = CallMetrics::empty(window);
         call.subsets.values().for_each(|counts| called.add(counts));
         if call.total.sum() == StepTotals::default()
             && (call.total.bytes == 0 || called.sum()[0] > 0)
@@ -320,7 +320,7 @@ pub(super) fn received(
     series: &[v1::CallSeries],
     service: &str,
     gateways: &BTreeSet<&str>,
-) -> Vec<CallFigures> {
+) -> Vec<CallMetrics> {
     // Use only one side's counters for the whole window, because source and destination may count the same request in
     // different steps.
     let callers: BTreeSet<_> = series
@@ -340,7 +340,7 @@ pub(super) fn received(
             steps: 1,
             ..*window
         };
-        let mut metrics = CallFigures::empty(&step);
+        let mut metrics = CallMetrics::empty(&step);
         series
             .iter()
             .filter(|one| one.source == CLIENTS)
