@@ -46,6 +46,7 @@ pub mod overview;
 pub mod own_tokens;
 pub mod peering;
 pub mod proxies;
+pub mod proxy_plan;
 pub mod round_trip;
 pub mod sessions;
 pub mod tap;

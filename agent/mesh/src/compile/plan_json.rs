@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
+use weft_api::proxy_plan as api;
 use weft_catalog::config_entry::filters::RouteFilters;
 use weft_proto::clock::rfc3339;
 use weft_proto::duration;
@@ -28,136 +29,184 @@ use weft_proxy::plan::{
 
 /// Renders the whole plan as JSON, omitting the certificate's private key.
 pub(crate) fn service_plan_json(plan: &ServicePlan) -> Value {
+    json!(service_plan(plan))
+}
+
+fn service_plan(plan: &ServicePlan) -> api::ProxyPlanEntry {
     let leaf = plan.leaf.as_ref();
     let log = plan.log.as_ref().map(|log| match &log.sink {
         LineDestination::File(path) => path.clone(),
         LineDestination::Stderr => "stderr".to_owned(),
         _ => "stdout".to_owned(),
     });
-    json!({
-        "ID": plan.id,
-        "Service": &*plan.name,
-        "Identity": leaf.map(|leaf| leaf.spiffe.to_string()),
-        "LeafSerial": leaf.map(|leaf| &leaf.serial),
-        "Inbound": plan.inbound.as_ref().map(inbound),
-        "Captured": plan.captured.map(|at| at.to_string()),
-        "Namespace": plan.container.as_ref().map(|container| &container.namespace),
-        "Observed": plan.captured.map(|at| observed_port(at).to_string()),
-        "GatewayPorts": plan.gateway_ports.iter().map(gateway_port).collect::<Vec<_>>(),
-        "GatewayRateLimits": plan.gateway_rates.iter().map(rate).collect::<Vec<_>>(),
-        "Exposed": plan.exposed.iter().map(exposed).collect::<Vec<_>>(),
-        "Passthrough": plan.passthrough.as_ref().map(passthrough),
-        "Upstreams": plan.upstreams.iter().map(upstream).collect::<Vec<_>>(),
-        "AccessLog": log,
-        "AccessLogFormat": plan.log.as_ref().and_then(|log| match &log.form {
+    api::ProxyPlanEntry {
+        id: plan.id.clone(),
+        service: plan.name.to_string(),
+        identity: leaf.map(|leaf| leaf.spiffe.to_string()),
+        leaf_serial: leaf.map(|leaf| leaf.serial.clone()),
+        inbound: plan.inbound.as_ref().map(inbound),
+        captured: plan.captured.map(|at| at.to_string()),
+        namespace: plan
+            .container
+            .as_ref()
+            .map(|container| container.namespace.clone()),
+        observed: plan.captured.map(|at| observed_port(at).to_string()),
+        gateway_ports: plan.gateway_ports.iter().map(gateway_port).collect(),
+        gateway_rate_limits: plan.gateway_rates.iter().map(rate).collect(),
+        exposed: plan.exposed.iter().map(exposed).collect(),
+        passthrough: plan.passthrough.as_ref().map(passthrough),
+        upstreams: plan.upstreams.iter().map(upstream).collect(),
+        access_log: log,
+        access_log_format: plan.log.as_ref().and_then(|log| match &log.form {
             LogFormatPlan::Default => None,
-            LogFormatPlan::Json(format) | LogFormatPlan::Text(format) => Some(format),
+            LogFormatPlan::Json(format) | LogFormatPlan::Text(format) => Some(format.clone()),
         }),
-        "AccessLogPercent": plan.log.as_ref().map(|log| percent(log.share)),
-        "TracingPercent": plan.tracing.as_ref().map(|tracing| percent(tracing.share)),
-        "Tracing": plan.tracing.as_ref().map(|tracing| &tracing.endpoint),
-        "TracingExport": plan.tracing.as_ref().map(|tracing| json!({
-            "Encoding": tracing.export.encoding().as_str_name(),
-            // List only the header names, because the values are secrets.
-            "Headers": Vec::from_iter(tracing.export.headers.keys()),
-            "CA": tracing.export.authorities,
-        })),
-        "OutageTimeout": (!plan.outage_timeout.is_zero()).then(|| time(plan.outage_timeout)),
-    })
+        access_log_percent: plan.log.as_ref().map(|log| percent(log.share)),
+        tracing_percent: plan.tracing.as_ref().map(|tracing| percent(tracing.share)),
+        tracing: plan
+            .tracing
+            .as_ref()
+            .map(|tracing| tracing.endpoint.clone()),
+        tracing_export: plan
+            .tracing
+            .as_ref()
+            .map(|tracing| api::PlannedSpanExportEntry {
+                encoding: tracing.export.encoding().as_str_name().to_owned(),
+                // List only the header names, because the values are secrets.
+                headers: tracing.export.headers.keys().cloned().collect(),
+                ca: tracing.export.authorities.clone(),
+            }),
+        outage_timeout: (!plan.outage_timeout.is_zero()).then(|| time(plan.outage_timeout)),
+    }
 }
 
-fn inbound(plan: &InboundPlan) -> Value {
+fn inbound(plan: &InboundPlan) -> api::PlannedInboundEntry {
     let intentions = &plan.intentions;
     let entries = intentions.entries().into_iter().flatten();
     let filters = RouteFilters {
         authorizers: plan.authorizers.clone(),
         ..RouteFilters::default()
     };
-    json!({
-        "Listen": plan.bind.to_string(),
-        "Application": match plan.external {
-            Some(_) => Value::Null,
-            None => plan.application.to_string().into(),
+    api::PlannedInboundEntry {
+        listen: plan.bind.to_string(),
+        application: match plan.external {
+            Some(_) => None,
+            None => Some(plan.application.to_string()),
         },
-        "External": plan.external.as_ref().map(external),
-        "Ports": plan.ports.iter().map(|(name, at)| (name.clone(), at.to_string().into())).collect::<Map<_, _>>(),
-        "Protocol": protocol(plan.http),
-        "HTTP": plan.http.map(http),
-        "ConnectTimeout": time(plan.connect_timeout),
-        "RequestTimeout": plan.http.map(|http| time(http.timeout)),
-        "IdleTimeout": time(plan.idle_timeout),
-        "KeepAliveTimeout": plan.http.and_then(|http| http.keep_alive_timeout).map(time),
-        "HandshakeTimeout": time(plan.handshake_timeout),
-        "MaxConnections": plan.max_connections,
-        "Unproven": match plan.plaintext {
-            PlaintextPolicy::NotCaptured => Value::Null,
-            PlaintextPolicy::Reject => "refused".into(),
-            PlaintextPolicy::Accept => "served".into(),
+        external: plan.external.as_ref().map(external),
+        ports: plan
+            .ports
+            .iter()
+            .map(|(name, at)| (name.clone(), at.to_string()))
+            .collect(),
+        protocol: protocol(plan.http).to_owned(),
+        http: plan.http.map(http),
+        connect_timeout: time(plan.connect_timeout),
+        request_timeout: plan.http.map(|http| time(http.timeout)),
+        idle_timeout: time(plan.idle_timeout),
+        keep_alive_timeout: plan.http.and_then(|http| http.keep_alive_timeout).map(time),
+        handshake_timeout: time(plan.handshake_timeout),
+        max_connections: plan.max_connections,
+        unproven: match plan.plaintext {
+            PlaintextPolicy::NotCaptured => None,
+            PlaintextPolicy::Reject => Some("refused".to_owned()),
+            PlaintextPolicy::Accept => Some("served".to_owned()),
         },
-        "RateLimits": plan.rates.iter().map(rate).collect::<Vec<_>>(),
-        "Filters": test(&filters.json()),
-        "IntentionsIndex": intentions.index,
-        "IntentionsDefault": format!("{:?}", intentions.default).to_lowercase(),
-        "Intentions": entries.map(|entry| test(&entry.row().json)).collect::<Vec<_>>(),
-        "JWTProviders": plan.jwt_providers.iter().map(jwt_provider).collect::<Vec<_>>(),
-    })
+        rate_limits: plan.rates.iter().map(rate).collect(),
+        filters: parse_json(&filters.json()),
+        intentions_index: intentions.index,
+        intentions_default: format!("{:?}", intentions.default).to_lowercase(),
+        intentions: entries.map(|entry| parse_json(&entry.row().json)).collect(),
+        jwt_providers: plan.jwt_providers.iter().map(jwt_provider).collect(),
+    }
 }
 
-fn rate(plan: &RateLimitPlan) -> Value {
-    json!({"Match": test(&plan.test.json()), "RequestsPerSecond": plan.per_second, "Burst": plan.burst})
+fn rate(plan: &RateLimitPlan) -> api::PlannedRateLimitEntry {
+    api::PlannedRateLimitEntry {
+        condition: parse_json(&plan.test.json()),
+        requests_per_second: plan.per_second,
+        burst: plan.burst,
+    }
 }
 
-fn exposed(plan: &ExposedPathPlan) -> Value {
-    json!({"Listen": plan.bind.to_string(), "Path": plan.path, "Application": plan.application.to_string(), "HTTP2": plan.uses_http2})
+fn exposed(plan: &ExposedPathPlan) -> api::PlannedExposedPathEntry {
+    api::PlannedExposedPathEntry {
+        listen: plan.bind.to_string(),
+        path: plan.path.clone(),
+        application: plan.application.to_string(),
+        http2: plan.uses_http2,
+    }
 }
 
-fn external(plan: &ExternalServicePlan) -> Value {
-    let instances = plan.instances.iter().map(|instance| {
-        json!({
-            "Address": instance.address.to_string(),
-            "Hostname": instance.hostname,
-            "Weight": instance.weight,
-        })
-    });
-    json!({
-        "Gateway": &*plan.gateway,
-        "Instances": instances.collect::<Vec<_>>(),
-        "TLS": plan.tls.as_ref().map(|tls| json!({
-            "ServerName": tls.server_name,
-            "HasClientCertificate": tls.certificate.is_some(),
-            "ClientCertificateSHA256": tls.certificate.as_ref().map(|own| digest(&own.chain)),
-            "AuthoritiesSHA256": digest(&tls.authorities),
-        })),
-        "RewritesHost": plan.rewrites_host,
-        "Subset": plan.subset,
-        "Balancer": balancer(plan.policy),
-        "Listen": plan.ports.iter().map(ToString::to_string).collect::<Vec<_>>(),
-    })
+fn external(plan: &ExternalServicePlan) -> api::PlannedExternalEntry {
+    let instances = plan
+        .instances
+        .iter()
+        .map(|instance| api::PlannedExternalInstanceEntry {
+            address: instance.address.to_string(),
+            hostname: instance.hostname.clone(),
+            weight: instance.weight,
+        });
+    api::PlannedExternalEntry {
+        gateway: plan.gateway.to_string(),
+        instances: instances.collect(),
+        tls: plan.tls.as_ref().map(|tls| api::PlannedExternalTlsEntry {
+            server_name: tls.server_name.clone(),
+            has_client_certificate: tls.certificate.is_some(),
+            client_certificate_sha256: tls.certificate.as_ref().map(|own| digest(&own.chain)),
+            authorities_sha256: digest(&tls.authorities),
+        }),
+        rewrites_host: plan.rewrites_host,
+        subset: plan.subset.clone(),
+        balancer: balancer(plan.policy).to_owned(),
+        listen: plan.ports.iter().map(ToString::to_string).collect(),
+    }
 }
 
-fn jwt_provider(plan: &JwtProviderPlan) -> Value {
+fn jwt_provider(plan: &JwtProviderPlan) -> api::PlannedJwtProviderEntry {
     let keys = &plan.keys;
-    json!({
-        "Name": plan.name,
-        "Issuer": plan.issuer,
-        "Audiences": plan.audiences,
-        "Locations": plan.locations.iter().map(ToString::to_string).collect::<Vec<_>>(),
-        "PayloadHeader": plan.forwarding.as_ref().map(|forwarding| &forwarding.header),
-        "PadsPayload": plan.forwarding.as_ref().map(|forwarding| forwarding.is_padded),
-        "Headers": plan.locations.iter().filter_map(|location| match location {
-            TokenLocation::Header { name, prefix, forwards } => Some(json!({"Name": name, "ValuePrefix": prefix, "Forward": forwards})),
-            _ => None,
-        }).collect::<Vec<_>>(),
-        "ClockSkew": time(Duration::from_secs(plan.clock_skew_seconds.into())),
-        "KeySource": keys.source,
-        "Keys": keys.key_set.as_deref().map(test),
-    })
+    api::PlannedJwtProviderEntry {
+        name: plan.name.clone(),
+        issuer: plan.issuer.clone(),
+        audiences: plan.audiences.clone(),
+        locations: plan.locations.iter().map(ToString::to_string).collect(),
+        payload_header: plan
+            .forwarding
+            .as_ref()
+            .map(|forwarding| forwarding.header.clone()),
+        pads_payload: plan
+            .forwarding
+            .as_ref()
+            .map(|forwarding| forwarding.is_padded),
+        headers: plan
+            .locations
+            .iter()
+            .filter_map(|location| match location {
+                TokenLocation::Header {
+                    name,
+                    prefix,
+                    forwards,
+                } => Some(api::PlannedTokenHeaderEntry {
+                    name: name.clone(),
+                    value_prefix: prefix.clone(),
+                    forward: *forwards,
+                }),
+                _ => None,
+            })
+            .collect(),
+        clock_skew: time(Duration::from_secs(plan.clock_skew_seconds.into())),
+        key_source: keys.source.clone(),
+        keys: keys.key_set.as_deref().map(parse_json),
+    }
 }
 
-fn gateway_port(plan: &GatewayPortPlan) -> Value {
+fn gateway_port(plan: &GatewayPortPlan) -> api::PlannedGatewayPortEntry {
     let listeners = plan.listeners.iter().map(|listener| {
         let hosts = listener.hosts.iter();
-        let hosts = hosts.map(|host| json!({"Host": host.hostname, "Upstream": &*host.upstream}));
+        let hosts = hosts.map(|host| api::PlannedGatewayHostEntry {
+            host: host.hostname.clone(),
+            upstream: host.upstream.to_string(),
+        });
         let tls = listener.tls.as_ref();
         let certificates = tls.map(|tls| {
             let certificates = tls.certificates.iter();
@@ -165,122 +214,135 @@ fn gateway_port(plan: &GatewayPortPlan) -> Value {
                 .map(|one| one.source.clone())
                 .collect::<Vec<_>>()
         });
-        let tls_settings = tls.map(|tls| {
-            json!({
-                "TLSv1_2": tls.accepts_tls12,
-                "TLSv1_3": tls.accepts_tls13,
-                "CipherSuites": tls.cipher_suites,
-            })
-        });
         let authority = tls.and_then(|tls| tls.client_authority.as_ref());
-        json!({
-            "Name": &*listener.name,
-            "Hostname": listener.hostname,
-            "Certificates": certificates,
-            "ClientAuthority": authority.map(|authority| &authority.source),
-            "TLS": tls_settings,
-            "RedirectsToHTTPS": listener.redirects_to_https,
-            "PassesTLS": listener.passes_tls,
-            "Hosts": hosts.collect::<Vec<_>>(),
-        })
+        api::PlannedListenerEntry {
+            name: listener.name.to_string(),
+            hostname: listener.hostname.clone(),
+            certificates,
+            client_authority: authority.map(|authority| authority.source.clone()),
+            tls: tls.map(|tls| api::PlannedListenerTlsEntry {
+                tls_1_2: tls.accepts_tls12,
+                tls_1_3: tls.accepts_tls13,
+                cipher_suites: tls.cipher_suites.clone(),
+            }),
+            redirects_to_https: listener.redirects_to_https,
+            passes_tls: listener.passes_tls,
+            hosts: hosts.collect(),
+        }
     });
-    json!({
-        "Listen": plan.bind.to_string(),
-        "Protocol": protocol(plan.http),
-        "HTTP": plan.http.map(http),
-        "MaxHeaderBytes": plan.head_bytes_max,
-        "TrustedProxies": plan.client_addresses.trusted_proxies,
-        "ProxyProtocol": plan.client_addresses.has_proxy_protocol,
-        "JWTProviders": plan.jwt_providers.iter().map(jwt_provider).collect::<Vec<_>>(),
-        "Listeners": listeners.collect::<Vec<_>>(),
-    })
+    api::PlannedGatewayPortEntry {
+        listen: plan.bind.to_string(),
+        protocol: protocol(plan.http).to_owned(),
+        http: plan.http.map(http),
+        max_header_bytes: plan.head_bytes_max,
+        trusted_proxies: plan.client_addresses.trusted_proxies.clone(),
+        proxy_protocol: plan.client_addresses.has_proxy_protocol,
+        jwt_providers: plan.jwt_providers.iter().map(jwt_provider).collect(),
+        listeners: listeners.collect(),
+    }
 }
 
-fn passthrough(plan: &PassthroughPlan) -> Value {
+fn passthrough(plan: &PassthroughPlan) -> api::PlannedPassthroughEntry {
     let routes = plan.routes.iter().map(|route| {
-        let endpoints = route.endpoints.iter().map(|endpoint| {
-            json!({
-                "Address": endpoint.address.to_string(),
-                "Weight": endpoint.weight,
-                "Instance": endpoint.instance.as_deref().unwrap_or_default(),
-            })
-        });
-        let routed = route.routed.as_ref().map(|routed| &*routed.upstream);
-        json!({
-            "ServerName": &*route.server_name,
-            "Endpoints": endpoints.collect::<Vec<_>>(),
-            "RoutedBy": routed,
-        })
+        let endpoints =
+            route
+                .endpoints
+                .iter()
+                .map(|endpoint| api::PlannedPassthroughEndpointEntry {
+                    address: endpoint.address.to_string(),
+                    weight: endpoint.weight,
+                    instance: endpoint.instance.as_deref().unwrap_or_default().to_owned(),
+                });
+        let routed = route
+            .routed
+            .as_ref()
+            .map(|routed| routed.upstream.to_string());
+        api::PlannedPassthroughRouteEntry {
+            server_name: route.server_name.to_string(),
+            endpoints: endpoints.collect(),
+            routed_by: routed,
+        }
     });
-    json!({
-        "Listen": plan.ports.iter().map(ToString::to_string).collect::<Vec<_>>(),
-        "TrustDomains": plan.trust_domains,
-        "Routes": routes.collect::<Vec<_>>(),
-    })
+    api::PlannedPassthroughEntry {
+        listen: plan.ports.iter().map(ToString::to_string).collect(),
+        trust_domains: plan.trust_domains.clone(),
+        routes: routes.collect(),
+    }
 }
 
-fn upstream(plan: &UpstreamPlan) -> Value {
-    json!({
-        "Name": &*plan.name,
-        "Listen": plan.bind.to_string(),
-        "Protocol": protocol(plan.http),
-        "HTTP": plan.http.map(http),
-        "IdleTimeout": time(plan.idle_timeout),
-        "MaxConnections": plan.max_connections,
-        "MaxPendingRequests": plan.max_pending,
-        "Routes": plan.routes.iter().map(route).collect::<Vec<_>>(),
-        "Branches": plan.branches.iter().map(branch).collect::<Vec<_>>(),
-    })
+fn upstream(plan: &UpstreamPlan) -> api::PlannedUpstreamEntry {
+    api::PlannedUpstreamEntry {
+        name: plan.name.to_string(),
+        listen: plan.bind.to_string(),
+        protocol: protocol(plan.http).to_owned(),
+        http: plan.http.map(http),
+        idle_timeout: time(plan.idle_timeout),
+        max_connections: plan.max_connections,
+        max_pending_requests: plan.max_pending,
+        routes: plan.routes.iter().map(route).collect(),
+        branches: plan.branches.iter().map(branch).collect(),
+    }
 }
 
-fn route(plan: &RoutePlan) -> Value {
+fn route(plan: &RoutePlan) -> api::PlannedRouteEntry {
     let retries = &plan.retries;
-    let on = retries.on.iter().map(|condition| condition.word());
-    let splits = plan.splits.iter().map(|split| {
-        json!({
-            "Weight": percent(split.weight),
-            "Branch": split.branch,
-            "RequestHeaders": changes(&split.request),
-            "ResponseHeaders": changes(&split.response),
-        })
+    let on = retries
+        .on
+        .iter()
+        .map(|condition| condition.word().to_owned());
+    let splits = plan.splits.iter().map(|split| api::PlannedSplitEntry {
+        weight: percent(split.weight),
+        branch: split.branch,
+        request_headers: changes(&split.request),
+        response_headers: changes(&split.response),
     });
-    let mirrors: Vec<Value> = plan
+    let mirrors: Vec<_> = plan
         .mirrors
         .iter()
-        .map(|mirror| json!({"Branch": mirror.branch, "Percent": percent(mirror.share)}))
+        .map(|mirror| api::PlannedMirrorEntry {
+            branch: mirror.branch,
+            percent: percent(mirror.share),
+        })
         .collect();
-    json!({
-        "Match": test(&plan.test.json()),
-        "PrefixRewrite": plan.prefix_rewrite,
-        "RequestTimeout": time(plan.timeout),
-        "IdleTimeout": time(plan.idle_timeout),
-        "PerTryTimeout": time(plan.try_timeout),
-        "NumRetries": retries.most,
-        "RetryOn": on.collect::<Vec<_>>(),
-        "RetryOnStatusCodes": retries.statuses,
-        "Splits": splits.collect::<Vec<_>>(),
-        "Mirror": mirrors.first(),
-        "Mirrors": mirrors,
-        "Filters": test(&plan.filters.json()),
-        "Fault": plan.fault.as_ref().map(fault),
-        "Response": plan.response.as_ref().map(response),
-        "Redirect": plan.response.as_ref().and_then(redirect),
-        "JWT": plan.tokens.iter().map(|jwt| test(&jwt.json())).collect::<Vec<_>>(),
-        "SplitOn": plan.split_hash.iter().map(hashed).collect::<Vec<_>>(),
-    })
+    api::PlannedRouteEntry {
+        condition: parse_json(&plan.test.json()),
+        prefix_rewrite: plan.prefix_rewrite.clone(),
+        request_timeout: time(plan.timeout),
+        idle_timeout: time(plan.idle_timeout),
+        per_try_timeout: time(plan.try_timeout),
+        num_retries: retries.most,
+        retry_on: on.collect(),
+        retry_on_status_codes: retries.statuses.clone(),
+        splits: splits.collect(),
+        mirror: mirrors.first().cloned(),
+        mirrors,
+        filters: parse_json(&plan.filters.json()),
+        fault: plan.fault.as_ref().map(fault),
+        response: plan.response.as_ref().map(response),
+        redirect: plan.response.as_ref().and_then(redirect),
+        jwt: plan
+            .tokens
+            .iter()
+            .map(|jwt| parse_json(&jwt.json()))
+            .collect(),
+        split_on: plan.split_hash.iter().map(hashed).collect(),
+    }
 }
 
-fn fault(plan: &RouteFaultPlan) -> Value {
-    json!({
-        "Until": rfc3339(plan.until),
-        "Header": test(&plan.test.json())["Header"],
-        "Delay": plan.delay.map(|delay| {
-            json!({"FixedDelay": time(delay.time), "Percentage": percent(delay.share)})
+fn fault(plan: &RouteFaultPlan) -> api::PlannedFaultEntry {
+    api::PlannedFaultEntry {
+        until: rfc3339(plan.until),
+        header: parse_json(&plan.test.json())["Header"].clone(),
+        delay: plan.delay.map(|delay| api::PlannedDelayEntry {
+            fixed_delay: time(delay.time),
+            percentage: percent(delay.share),
         }),
-        "Abort": plan.abort.map(|abort| {
-            json!({"HTTPStatus": abort.status, "GRPCStatus": abort.grpc_status, "Percentage": percent(abort.share)})
+        abort: plan.abort.map(|abort| api::PlannedAbortEntry {
+            http_status: abort.status,
+            grpc_status: abort.grpc_status,
+            percentage: percent(abort.share),
         }),
-    })
+    }
 }
 
 fn response(response: &RouteResponse) -> String {
@@ -291,25 +353,23 @@ fn response(response: &RouteResponse) -> String {
     }
 }
 
-fn changes(changes: &HeaderChanges) -> Value {
-    let pairs = |pairs: &[(String, String)]| {
-        let pairs = pairs.iter().cloned();
-        pairs
-            .map(|(name, value)| (name, value.into()))
-            .collect::<Map<_, _>>()
-    };
-    json!({"Set": pairs(&changes.set), "Add": pairs(&changes.add), "Remove": changes.remove})
+fn changes(changes: &HeaderChanges) -> api::PlannedHeaderChanges {
+    api::PlannedHeaderChanges {
+        set: changes.set.iter().cloned().collect(),
+        add: changes.add.iter().cloned().collect(),
+        remove: changes.remove.clone(),
+    }
 }
 
-fn branch(plan: &BranchPlan) -> Value {
-    json!({
-        "ConnectTimeout": time(plan.connect_timeout),
-        "SlowStartWindow": time(plan.slow_start),
-        "MaxConcurrentRequests": plan.limits.max_requests,
-        "MaxPendingRequests": plan.limits.max_pending,
-        "HashOn": plan.hash.iter().map(hashed).collect::<Vec<_>>(),
-        "Targets": plan.targets.iter().map(target).collect::<Vec<_>>(),
-    })
+fn branch(plan: &BranchPlan) -> api::PlannedBranchEntry {
+    api::PlannedBranchEntry {
+        connect_timeout: time(plan.connect_timeout),
+        slow_start_window: time(plan.slow_start),
+        max_concurrent_requests: plan.limits.max_requests,
+        max_pending_requests: plan.limits.max_pending,
+        hash_on: plan.hash.iter().map(hashed).collect(),
+        targets: plan.targets.iter().map(target).collect(),
+    }
 }
 
 fn hashed(on: &RequestHashPolicy) -> String {
@@ -330,31 +390,32 @@ fn hashed(on: &RequestHashPolicy) -> String {
     part + if on.is_last { ", terminal" } else { "" }
 }
 
-fn target(plan: &TargetPlan) -> Value {
-    let endpoints = plan.endpoints.iter().map(|endpoint| {
-        json!({
-            "Address": endpoint.address.to_string(),
-            "Weight": endpoint.weight,
-            "OnThisNode": endpoint.local_proxy_id.is_some(),
-            "Instance": endpoint.instance.as_deref(),
-        })
-    });
-    json!({
-        "Service": &*plan.service,
-        "Port": plan.port,
-        "Peer": plan.peer.as_deref(),
-        "ServerName": plan.server_name,
-        "Identities": plan.expected.iter().map(ToString::to_string).collect::<Vec<_>>(),
-        "Balancer": balancer(plan.policy),
-        "MaxFailures": plan.outlier.max_failures,
-        "EnforcedPercent": plan.outlier.enforced_percent,
-        "MaxGatewayFailures": plan.outlier.max_gateway_failures,
-        "EnforcedGatewayPercent": plan.outlier.enforced_gateway_percent,
-        "EjectionInterval": time(plan.outlier.interval),
-        "BaseEjectionTime": time(plan.outlier.base_ejection),
-        "MaxEjectionPercent": plan.outlier.max_percent,
-        "Endpoints": endpoints.collect::<Vec<_>>(),
-    })
+fn target(plan: &TargetPlan) -> api::PlannedTargetEntry {
+    let endpoints = plan
+        .endpoints
+        .iter()
+        .map(|endpoint| api::PlannedEndpointEntry {
+            address: endpoint.address.to_string(),
+            weight: endpoint.weight,
+            on_this_node: endpoint.local_proxy_id.is_some(),
+            instance: endpoint.instance.as_deref().map(str::to_owned),
+        });
+    api::PlannedTargetEntry {
+        service: plan.service.to_string(),
+        port: plan.port.clone(),
+        peer: plan.peer.as_deref().map(str::to_owned),
+        server_name: plan.server_name.clone(),
+        identities: plan.expected.iter().map(ToString::to_string).collect(),
+        balancer: balancer(plan.policy).to_owned(),
+        max_failures: plan.outlier.max_failures,
+        enforced_percent: plan.outlier.enforced_percent,
+        max_gateway_failures: plan.outlier.max_gateway_failures,
+        enforced_gateway_percent: plan.outlier.enforced_gateway_percent,
+        ejection_interval: time(plan.outlier.interval),
+        base_ejection_time: time(plan.outlier.base_ejection),
+        max_ejection_percent: plan.outlier.max_percent,
+        endpoints: endpoints.collect(),
+    }
 }
 
 const fn balancer(policy: BalancingPolicy) -> &'static str {
@@ -367,7 +428,7 @@ const fn balancer(policy: BalancingPolicy) -> &'static str {
     }
 }
 
-fn redirect(response: &RouteResponse) -> Option<Value> {
+fn redirect(response: &RouteResponse) -> Option<api::PlannedRedirectEntry> {
     let RouteResponse::Redirect {
         scheme,
         host,
@@ -378,19 +439,24 @@ fn redirect(response: &RouteResponse) -> Option<Value> {
     else {
         return None;
     };
-    Some(json!({"Scheme": scheme, "Hostname": host, "Port": port, "Path": path}))
+    Some(api::PlannedRedirectEntry {
+        scheme: scheme.clone(),
+        hostname: host.clone(),
+        port: *port,
+        path: path.clone(),
+    })
 }
 
-fn http(settings: HttpSettings) -> Value {
-    json!({
-        "MaxHeaderBytes": settings.head_bytes_max,
-        "MaxStreams": settings.streams_max,
-        "NormalizesPaths": !settings.paths.as_sent,
-        "MergesSlashes": settings.paths.merge_slashes,
-        "EscapedSlashes": format!("{:?}", settings.paths.escaped_slashes),
-        "HeadersWithUnderscores": format!("{:?}", settings.underscores),
-        "HidesCaller": settings.hides_caller,
-    })
+fn http(settings: HttpSettings) -> api::PlannedHttpEntry {
+    api::PlannedHttpEntry {
+        max_header_bytes: settings.head_bytes_max,
+        max_streams: settings.streams_max,
+        normalizes_paths: !settings.paths.as_sent,
+        merges_slashes: settings.paths.merge_slashes,
+        escaped_slashes: format!("{:?}", settings.paths.escaped_slashes),
+        headers_with_underscores: format!("{:?}", settings.underscores),
+        hides_caller: settings.hides_caller,
+    }
 }
 
 /// Converts hundredths of a percent to a percentage.
@@ -412,7 +478,7 @@ fn protocol(http: Option<HttpSettings>) -> &'static str {
 }
 
 /// Parses a plan field that is stored as a JSON string.
-fn test(json: &str) -> Value {
+fn parse_json(json: &str) -> Value {
     serde_json::from_str(json).unwrap_or_default()
 }
 
