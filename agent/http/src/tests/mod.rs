@@ -22,6 +22,7 @@ mod peering;
 mod permissions;
 mod prepared_query;
 mod proxy_wait;
+pub(crate) mod response_types;
 mod secondary;
 mod service_topology;
 mod serving;

@@ -428,3 +428,32 @@ pub(crate) async fn maintenance(call: ApiCall) -> Result<ApiReply, ApiError> {
     }
     Ok(ApiReply::empty())
 }
+
+#[cfg(test)]
+mod tests {
+    use weft_api::members::MemberProbeDetails;
+
+    use super::*;
+    use crate::tests::response_types::decode_written;
+
+    #[test]
+    fn member_diagnosis_matches_api_type() {
+        let diagnosis = MemberDiagnosis {
+            since: Duration::from_secs(9),
+            refutations: 4,
+            suspected: true,
+            probed: Some((Duration::from_secs(2), None)),
+            missed_probes: 3,
+            same_name_nodes: vec![([10, 0, 0, 9], 8301).into()],
+            clock_ahead_millis: Some(-5_000),
+            ..MemberDiagnosis::default()
+        };
+        let why: MemberProbeDetails = decode_written(|json| write_diagnosis(json, &diagnosis));
+        assert_eq!(why.since.as_deref(), Some("9s"));
+        assert_eq!(why.probed_ago.as_deref(), Some("2s"));
+        assert_eq!(why.clock_ahead.as_deref(), Some("-5s"));
+        assert_eq!((why.refutations, why.suspected), (4, true));
+        assert_eq!((why.answered, why.missed_probes), (Some(false), Some(3)));
+        assert_eq!(why.rivals, ["10.0.0.9:8301"]);
+    }
+}

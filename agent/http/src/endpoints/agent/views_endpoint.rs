@@ -33,3 +33,34 @@ fn write_view(json: &mut JsonWriter, view: &ViewStatus) {
         json.key("Refused").string(&refused.unwrap_or_default());
     });
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use weft_api::views::CachedViewEntry;
+    use weft_catalog::view::ViewTopic;
+    use weft_client::views::ViewFreshness;
+
+    use super::*;
+    use crate::tests::response_types::decode_written;
+
+    #[test]
+    fn view_matches_api_type() {
+        let status = ViewStatus {
+            topic: ViewTopic::service("db"),
+            standing: ViewFreshness::Stale,
+            age: Some(Duration::from_secs(3)),
+            index: 7,
+            bytes: 1,
+            unused: Duration::ZERO,
+            refused: Some(ViewUnavailable::NotYet),
+        };
+        let view: CachedViewEntry = decode_written(|json| write_view(json, &status));
+        assert_eq!(
+            [view.kind, view.name, view.state, view.age],
+            ["service", "db", "stale", "3s"]
+        );
+        assert_eq!(view.refused, ViewUnavailable::NotYet.to_string());
+    }
+}

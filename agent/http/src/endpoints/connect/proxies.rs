@@ -267,3 +267,70 @@ fn upstream(json: &mut JsonWriter, row: &UpstreamStatus) {
             });
     });
 }
+
+#[cfg(test)]
+mod tests {
+    use weft_api::proxies::AgentProxyEntry;
+    use weft_mesh::{ProblemSeverity, ProxyProblem};
+    use weft_proto::v1;
+
+    use super::*;
+    use crate::tests::response_types::decode_written;
+
+    #[test]
+    fn proxy_status_matches_api_type() {
+        let mut upstream = UpstreamStatus::default();
+        upstream.name = "db".to_owned();
+        let status = ProxyStatus {
+            id: "p".to_owned(),
+            service: "web".to_owned(),
+            run_by: "envoy".to_owned(),
+            listen: "10.0.0.2:80".to_owned(),
+            gateway_addresses: vec!["10.0.0.2:443".to_owned()],
+            index: 9,
+            leaf_not_after: 60,
+            upstreams: vec![upstream],
+            certificates: vec![v1::ServedCertificate {
+                source: "file".to_owned(),
+                not_before: 1,
+                not_after: 2,
+            }],
+            problems: vec![ProxyProblem {
+                reason: "proxy.listen",
+                detail: "in use".to_owned(),
+                severity: ProblemSeverity::Critical,
+            }],
+            ..ProxyStatus::default()
+        };
+        let process = ProxyProcess {
+            pid: 1,
+            version: "0.3.0".to_owned(),
+            began_millis: 0,
+            index: 8,
+        };
+        let entry: AgentProxyEntry =
+            decode_written(|json| proxy(json, &status, Some(&process), 5_000, &[]));
+        assert_eq!(
+            [entry.id, entry.service, entry.carried_by, entry.listen],
+            ["p", "web", "envoy", "10.0.0.2:80"]
+        );
+        assert_eq!(entry.gateway_addresses, ["10.0.0.2:443"]);
+        assert_eq!((entry.index, entry.applied_index), (9, Some(8)));
+        assert_eq!(entry.intentions_known, Some(false));
+        assert_eq!(entry.leaf_expires, Some(rfc3339(UnixMillis(60_000))));
+        assert_eq!(entry.upstreams[0].name, "db");
+        let process = entry.process.unwrap();
+        assert_eq!((&*process.version, process.uptime_seconds), ("0.3.0", 5));
+        let certificate = &entry.certificates[0];
+        assert_eq!(certificate.source, "file");
+        assert_eq!(
+            [certificate.begins_millis, certificate.expires_millis],
+            [1_000, 2_000]
+        );
+        let problem = &entry.problems[0];
+        assert_eq!(
+            [&problem.reason, &problem.detail, &problem.severity],
+            ["proxy.listen", "in use", "critical"]
+        );
+    }
+}
