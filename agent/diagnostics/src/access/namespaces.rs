@@ -1,7 +1,7 @@
 //! Checks for ACL records that are intended to restrict access by namespace but have no such effect.
 
 use serde_json::Value;
-use weft_api::acl::AclBindingRuleRecord;
+use weft_api::acl::{AclBindingRuleRecord, template_name_variable};
 use weft_config::acl_rules;
 use weft_proto::service_name::ServiceName;
 use weft_proto::v1::{AclRuleAccess, AclRuleResource};
@@ -69,9 +69,8 @@ fn login_namespace(facts: &CheckFacts) -> CheckResult {
 }
 
 fn uses_variable(rule: &AclBindingRuleRecord, variable: &str) -> bool {
-    // Users define the template variables, so they have no type in `weft_api`.
-    let template_name = rule.bind_vars["Name"].as_str().unwrap_or_default();
-    let mut words = [rule.selector.as_str(), &rule.bind_name, template_name]
+    let template_name = template_name_variable(&rule.bind_vars);
+    let mut words = [rule.selector.as_str(), &rule.bind_name, &template_name]
         .into_iter()
         .flat_map(|text| text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_' && c != '.'));
     words.any(|word| word.strip_prefix("value.") == Some(variable))

@@ -13,6 +13,11 @@ const HANDSHAKES: &str = "weft_proxy_handshakes_refused_total";
 type HarmlessEvent = (&'static str, fn(&mut CheckFacts));
 
 const EVENTS: &[HarmlessEvent] = &[
+    ("only a template variable uses the namespace", |facts| {
+        let rule = &mut at(facts, paths::BINDING_RULES)[0];
+        rule["BindName"] = "builtin/service".into();
+        rule["BindVars"] = json!({"name": "${value.ns}/${value.service}"});
+    }),
     ("an instance starts", |facts| {
         db_fails(facts, &db_check());
         changed(facts, &db_check(), 20, ["", "critical"]);
