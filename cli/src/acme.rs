@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use http::Method;
-use weft_api::acme::AcmeCertificateStatusEntry;
+use weft_api::mesh::acme::AcmeCertificateStatusEntry;
 
 use super::absent_objects::{optional_get, spelling_hint, with_hint};
 use super::client::{AgentHttpClient, ClientArgs, decode};

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use serde_json::Value;
-use weft_api::ca::{
+use weft_api::mesh::ca::{
     CaChangeResponse, CaProviderResponse, IssuedLeafEntry, IssuedLeavesResponse, MeshRootEntry,
     MeshRootsResponse,
 };

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 use serde_json::json;
-use weft_api::canary::CanaryStatusEntry;
+use weft_api::mesh::canary::CanaryStatusEntry;
 use weft_base::ShellCommand;
 use weft_base::terminal::printable_line;
 use weft_proto::service_name::ServiceName;

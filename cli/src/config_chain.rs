@@ -2,7 +2,7 @@
 //!
 //! The servers resolve the chain, with the same code that configures the proxies.
 
-use weft_api::discovery_chain::DiscoveryChainSummary;
+use weft_api::mesh::discovery_chain::DiscoveryChainSummary;
 
 use super::catalog_names;
 use super::client::{AgentHttpClient, ClientArgs};

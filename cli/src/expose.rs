@@ -8,7 +8,7 @@ use http::{Method, StatusCode};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use weft_api::config_entries::ConfigEntryHeader;
-use weft_api::intentions::IntentionApiRecord;
+use weft_api::mesh::intentions::IntentionApiRecord;
 use weft_api::round_trip::null_as_default;
 use weft_base::terminal::printable_lines;
 use weft_proto::service_name::{ServiceName, is_default};

@@ -1,7 +1,7 @@
 //! `weft force-leave`.
 
 use serde_json::json;
-use weft_api::members::GossipMemberEntry;
+use weft_api::agent::members::GossipMemberEntry;
 
 use super::absent_objects::{optional_get, spelling_hint, with_hint};
 use super::client::{AgentHttpClient, ClientArgs};

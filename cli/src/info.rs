@@ -1,6 +1,6 @@
 //! `weft info`.
 
-use weft_api::agent_self::AgentSelfResponse;
+use weft_api::agent::agent_self::AgentSelfResponse;
 
 use super::client::{AgentHttpClient, ClientArgs, decode};
 use super::failure::CliResult;

@@ -1,7 +1,7 @@
 //! `weft members`.
 
 use serde_json::Value;
-use weft_api::members::GossipMemberEntry;
+use weft_api::agent::members::GossipMemberEntry;
 
 use super::client::{AgentHttpClient, ClientArgs};
 use super::failure::{CliExit, CliFailure, CliResult};

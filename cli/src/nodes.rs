@@ -1,6 +1,6 @@
 //! `weft nodes`.
 
-use weft_api::members::GossipMemberEntry;
+use weft_api::agent::members::GossipMemberEntry;
 
 use super::client::{AgentHttpClient, ClientArgs};
 use super::failure::CliResult;

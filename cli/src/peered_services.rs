@@ -8,7 +8,7 @@ use bytes::Bytes;
 use http::{Method, StatusCode};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use weft_api::peering::{ExportedServiceEntry, ImportedServiceEntry};
+use weft_api::mesh::peering::{ExportedServiceEntry, ImportedServiceEntry};
 use weft_catalog::filter::{self, Selectable, SelectedValue, SelectorType};
 use weft_proto::service_name::ServiceName;
 

@@ -1,7 +1,7 @@
 //! Formats the server-computed plan that describes the effects of a config entry change.
 
 use weft_api::config_entries::{ConfigChangeResponse, PlannedDecisionChange, PlannedRouteChange};
-use weft_api::discovery_chain::{ChainRouteSummary, ChainShareSummary};
+use weft_api::mesh::discovery_chain::{ChainRouteSummary, ChainShareSummary};
 use weft_base::terminal::printable_line;
 
 /// Maximum number of instances to list by name for a route target. Above this limit, only the count is shown.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use weft_api::proxies::{
+use weft_api::mesh::proxies::{
     AgentProxyEntry, ClusterProxiesResponse, ClusterProxyEntry, ProxyProblemEntry,
     ProxyUpstreamEntry,
 };

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use serde_json::Value;
-use weft_api::tap::{TapPageResponse, TappedRequestEntry};
+use weft_api::mesh::tap::{TapPageResponse, TappedRequestEntry};
 use weft_proto::ids;
 
 use super::client::{AgentHttpClient, decode};

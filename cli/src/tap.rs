@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use weft_api::tap::TappedRequestEntry;
+use weft_api::mesh::tap::TappedRequestEntry;
 use weft_proto::clock::rfc3339;
 use weft_proto::ids::UnixMillis;
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use http::Method;
 use serde::Serialize;
 use serde_json::json;
-use weft_api::ca::ClusterCaResponse;
+use weft_api::mesh::ca::ClusterCaResponse;
 use weft_identity::{cluster_ca, pki};
 use weft_proto::clock::{Clock, SystemClock};
 

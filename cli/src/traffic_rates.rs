@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
-use weft_api::traffic::{ClusterCallEntry, ClusterTrafficResponse};
+use weft_api::mesh::traffic::{ClusterCallEntry, ClusterTrafficResponse};
 
 use super::client::{AgentHttpClient, decode};
 use super::failure::CliFailure;

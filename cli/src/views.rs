@@ -1,6 +1,6 @@
 //! `weft views`.
 
-use weft_api::views::CachedViewEntry;
+use weft_api::agent::views::CachedViewEntry;
 
 use super::client::{AgentHttpClient, ClientArgs, decode};
 use super::failure::CliResult;

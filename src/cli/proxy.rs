@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
-use weft_api::agent_self::AgentSelfResponse;
-use weft_api::proxies::AgentProxyEntry;
+use weft_api::agent::agent_self::AgentSelfResponse;
+use weft_api::mesh::proxies::AgentProxyEntry;
 use weft_base::platform::PlatformFeature;
 use weft_cli::client::{AgentHttpClient, ClientArgs, decode};
 use weft_cli::failure::{CliExit, CliFailure, CliResult};

@@ -7,7 +7,9 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use serde_json::{Value, json};
-use weft_api::containers::{AgentContainersResponse, LabeledContainerEntry, ProjectContainerEntry};
+use weft_api::agent::containers::{
+    AgentContainersResponse, LabeledContainerEntry, ProjectContainerEntry,
+};
 
 use crate::container::{Container, NetworkMode, RunningContainer, published};
 use crate::instances::PlannedContainer;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use weft_api::ca::MeshRootEntry;
+use weft_api::mesh::ca::MeshRootEntry;
 use weft_base::ShellCommand;
 use weft_proto::clock::rfc3339;
 use weft_proto::ids::UnixMillis;

@@ -57,4 +57,4 @@ pub use run::{FindingScope, findings, run_checks};
 pub use settings_without_effect::settings_without_effect;
 pub use source::FactSource;
 pub use verdict::{CheckProblem, CheckResult, CheckVerdict, NodeFinding, pass_if_empty};
-pub use weft_api::history::{AgentHistory, CounterSeries, MachineAddresses};
+pub use weft_api::agent::history::{AgentHistory, CounterSeries, MachineAddresses};

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use weft_api::members::GossipMemberEntry;
+use weft_api::agent::members::GossipMemberEntry;
 use weft_proto::duration;
 
 /// Returns the time since the member's status last changed.

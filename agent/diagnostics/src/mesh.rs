@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use weft_api::catalog::ProxyDestinationEntry;
-use weft_api::proxies::{AgentProxyEntry, ProxyProblemEntry, ProxyUpstreamEntry};
+use weft_api::mesh::proxies::{AgentProxyEntry, ProxyProblemEntry, ProxyUpstreamEntry};
 use weft_base::ShellCommand;
 use weft_proto::service_name::ServiceName;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use weft_api::proxies::ClusterProxyEntry;
+use weft_api::mesh::proxies::ClusterProxyEntry;
 
 use super::diagnostic_check::DiagnosticCheck;
 use super::facts::{AgentCheck, CheckFacts, CheckScope};

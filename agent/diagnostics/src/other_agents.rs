@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use weft_api::findings::{ClusterFindingEntry, FindingSubjectEntry};
+use weft_api::agent::findings::{ClusterFindingEntry, FindingSubjectEntry};
 use weft_base::{ShellCommand, shell_comment};
 use weft_proto::v1;
 

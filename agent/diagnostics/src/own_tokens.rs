@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use weft_api::own_tokens::OwnTokenEntry;
+use weft_api::agent::own_tokens::OwnTokenEntry;
 use weft_base::{ShellCommand, shell_word};
 
 use crate::diagnostic_check::DiagnosticCheck;

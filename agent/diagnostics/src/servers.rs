@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use weft_api::members::GossipMemberEntry;
-use weft_api::metrics::MetricGaugeEntry;
+use weft_api::agent::members::GossipMemberEntry;
+use weft_api::agent::metrics::MetricGaugeEntry;
 use weft_api::operator::AutopilotServerEntry;
 use weft_base::{ShellCommand, counted};
 

@@ -1,6 +1,6 @@
 //! Renders tables of the traffic handled by one agent's proxies.
 
-use weft_api::traffic::AgentEdgeEntry;
+use weft_api::mesh::traffic::AgentEdgeEntry;
 
 use super::{EdgeOrder, bytes_cell, latency_cell};
 use crate::output::{cell, key_value_list, row};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use weft_api::traffic::{ClusterCallEntry, ClusterTrafficResponse};
+use weft_api::mesh::traffic::{ClusterCallEntry, ClusterTrafficResponse};
 use weft_proto::traffic_names::is_service;
 
 use super::{EdgeOrder, bytes_cell, latency_cell};

@@ -8,7 +8,7 @@ use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use serde_json::Value;
-use weft_api::traffic::{AgentEdgeEntry, AgentEdgesResponse};
+use weft_api::mesh::traffic::{AgentEdgeEntry, AgentEdgesResponse};
 
 use super::client::{AgentHttpClient, ClientArgs, decode};
 use super::failure::{CliFailure, CliResult};

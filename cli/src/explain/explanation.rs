@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use bytes::Bytes;
 use http::Method;
 use serde_json::{Value, json};
-use weft_api::explain::{ExplanationResponse, ExplanationStepEntry};
+use weft_api::agent::explain::{ExplanationResponse, ExplanationStepEntry};
 use weft_base::terminal::printable_line;
 
 use crate::client::{AgentHttpClient, QueryParameters, decode};

@@ -11,7 +11,7 @@ use http::{Request, Uri, header};
 use http_body_util::BodyExt as _;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use weft_api::tap::TappedRequestEntry;
+use weft_api::mesh::tap::TappedRequestEntry;
 use weft_base::ShellCommand;
 use weft_base::terminal::printable_lines;
 use weft_proto::clock::{Clock as _, SystemClock};

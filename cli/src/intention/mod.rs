@@ -19,7 +19,7 @@ use bytes::Bytes;
 use http::{Method, StatusCode};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
-use weft_api::intentions::{IntentionApiRecord, IntentionCheckResponse};
+use weft_api::mesh::intentions::{IntentionApiRecord, IntentionCheckResponse};
 use weft_proto::service_name::ServiceName;
 
 use self::request::{IntentionWriteRequest, service_key};

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
+use weft_api::agent::members::GossipMemberEntry;
 use weft_api::health::NodeHealthEntry;
-use weft_api::members::GossipMemberEntry;
 
 use super::services::{ServiceCondition, describe_check, summarize_services};
 

@@ -10,7 +10,7 @@ mod text;
 use bytes::Bytes;
 use http::{Method, StatusCode};
 use serde_json::{Map, Value, json};
-use weft_api::peering::{PeeringDiagnosisEntry, PeeringEntry, PeeringTokenResponse};
+use weft_api::mesh::peering::{PeeringDiagnosisEntry, PeeringEntry, PeeringTokenResponse};
 use weft_config::read_text_from;
 
 use super::absent_objects::{optional, optional_get, print_unchanged, spelling_hint, with_hint};

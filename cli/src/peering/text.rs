@@ -1,6 +1,6 @@
 //! Text output of `weft peering`, with Consul's labels.
 
-use weft_api::peering::{PeeringDiagnosisEntry, PeeringEntry};
+use weft_api::mesh::peering::{PeeringDiagnosisEntry, PeeringEntry};
 use weft_base::terminal::{printable_line, printable_lines};
 
 use crate::output::row;

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use http::Method;
 use serde::Serialize;
-use weft_api::agent_self::AgentSelfResponse;
+use weft_api::agent::agent_self::AgentSelfResponse;
 
 use self::servers::QuorumStatus;
 use super::client::{AgentHttpClient, ClientArgs};

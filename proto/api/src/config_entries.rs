@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::discovery_chain::ChainRouteSummary;
+use crate::mesh::discovery_chain::ChainRouteSummary;
 
 /// The fields common to all kinds of config entries.
 #[derive(Clone, Debug, Default, Deserialize)]

@@ -14,44 +14,25 @@
 //! To print a response or send it back, keep the original JSON.
 
 pub mod acl;
-pub mod acme;
-pub mod agent_self;
-pub mod anomalies;
-pub mod ca;
-pub mod canary;
+pub mod agent;
 pub mod catalog;
 pub mod changes;
 pub mod config_entries;
 pub mod config_outline;
-pub mod containers;
 pub mod coordinates;
 mod decoding;
-pub mod discovery_chain;
 pub mod events;
-pub mod explain;
-pub mod findings;
 pub mod health;
-pub mod history;
-pub mod host;
-pub mod intentions;
 pub mod join_tokens;
 pub mod keyring;
 pub mod kv;
-pub mod members;
-pub mod metrics;
+pub mod mesh;
 pub mod namespaces;
 pub mod observation;
 pub mod operator;
 pub mod overview;
-pub mod own_tokens;
-pub mod peering;
-pub mod proxies;
-pub mod proxy_plan;
 pub mod round_trip;
 pub mod sessions;
-pub mod tap;
-pub mod traffic;
 pub mod upgrade;
-pub mod views;
 
 pub use decoding::{ResponseDecodeError, decode};

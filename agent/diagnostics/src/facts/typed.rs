@@ -11,31 +11,31 @@ use weft_api::acl::{
     AclAuthMethodOutline, AclAuthMethodRecord, AclBindingRuleRecord, AclPolicyRecord,
     AclTokenRecord,
 };
-use weft_api::agent_self::AgentSelfResponse;
-use weft_api::anomalies::AnomaliesResponse;
-use weft_api::ca::{CaProviderResponse, MeshRootsResponse};
+use weft_api::agent::agent_self::AgentSelfResponse;
+use weft_api::agent::containers::AgentContainersResponse;
+use weft_api::agent::findings::{AgentFindingsResponse, ClusterFindingsResponse};
+use weft_api::agent::history::AgentHistory;
+use weft_api::agent::host::AgentHostResponse;
+use weft_api::agent::members::GossipMemberEntry;
+use weft_api::agent::metrics::AgentMetricsResponse;
+use weft_api::agent::own_tokens::OwnTokenEntry;
+use weft_api::agent::views::CachedViewEntry;
 use weft_api::catalog::ServiceInstanceEntry;
 use weft_api::changes::{ChangedInstanceRecord, RecentChangesResponse};
 use weft_api::config_outline::ConfigEntryOutline;
-use weft_api::containers::AgentContainersResponse;
-use weft_api::discovery_chain::DiscoveryChainSummary;
-use weft_api::findings::{AgentFindingsResponse, ClusterFindingsResponse};
 use weft_api::health::{HealthCheckEntry, ServiceHealthEntry};
-use weft_api::history::AgentHistory;
-use weft_api::host::AgentHostResponse;
 use weft_api::keyring::KeyringPoolEntry;
-use weft_api::members::GossipMemberEntry;
-use weft_api::metrics::AgentMetricsResponse;
+use weft_api::mesh::anomalies::AnomaliesResponse;
+use weft_api::mesh::ca::{CaProviderResponse, MeshRootsResponse};
+use weft_api::mesh::discovery_chain::DiscoveryChainSummary;
+use weft_api::mesh::proxies::{AgentProxyEntry, ClusterProxiesResponse};
+use weft_api::mesh::tap::RefusalsResponse;
+use weft_api::mesh::traffic::ClusterTrafficResponse;
 use weft_api::namespaces::NamespaceDefinitionRecord;
 use weft_api::operator::AutopilotStateResponse;
 use weft_api::overview::CatalogOverviewResponse;
-use weft_api::own_tokens::OwnTokenEntry;
-use weft_api::proxies::{AgentProxyEntry, ClusterProxiesResponse};
 use weft_api::sessions::SessionEntry;
-use weft_api::tap::RefusalsResponse;
-use weft_api::traffic::ClusterTrafficResponse;
 use weft_api::upgrade::UpgradeStatusResponse;
-use weft_api::views::CachedViewEntry;
 
 use super::CheckFacts;
 use crate::namespaces::QualifyNames;

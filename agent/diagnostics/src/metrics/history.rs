@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use weft_api::history::{CounterSeries, RecentCounter};
+use weft_api::agent::history::{CounterSeries, RecentCounter};
 
 /// Interval at which the agent reads its counters.
 pub const SAMPLE_INTERVAL: Duration = Duration::from_secs(15);

@@ -1,6 +1,6 @@
 //! Checks that report traffic anomalies relative to the preceding minutes. A server detects the anomalies.
 
-use weft_api::anomalies::AnomalyEntry;
+use weft_api::mesh::anomalies::AnomalyEntry;
 
 use super::recent_call::RecentCall;
 use crate::diagnostic_check::DiagnosticCheck;

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 use std::time::Duration;
 
-use weft_api::tap::TappedRequestEntry;
+use weft_api::mesh::tap::TappedRequestEntry;
 use weft_proto::traffic_names::CLIENTS;
 
 use crate::facts::CheckFacts;

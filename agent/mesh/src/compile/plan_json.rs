@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
-use weft_api::proxy_plan as api;
+use weft_api::mesh::proxy_plan as api;
 use weft_catalog::config_entry::filters::RouteFilters;
 use weft_proto::clock::rfc3339;
 use weft_proto::duration;

@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use http::StatusCode;
-use weft_api::containers::AgentContainersResponse;
+use weft_api::agent::containers::AgentContainersResponse;
 use weft_catalog::acl::AclResource;
 use weft_catalog::filter::{Selectable, SelectedValue, SelectorType};
 use weft_cluster::{MemberDiagnosis, PoolMember, PoolMembership};
@@ -431,7 +431,7 @@ pub(crate) async fn maintenance(call: ApiCall) -> Result<ApiReply, ApiError> {
 
 #[cfg(test)]
 mod tests {
-    use weft_api::members::MemberProbeDetails;
+    use weft_api::agent::members::MemberProbeDetails;
 
     use super::*;
     use crate::tests::response_types::decode_written;

@@ -38,7 +38,7 @@ fn write_view(json: &mut JsonWriter, view: &ViewStatus) {
 mod tests {
     use std::time::Duration;
 
-    use weft_api::views::CachedViewEntry;
+    use weft_api::agent::views::CachedViewEntry;
     use weft_catalog::view::ViewTopic;
     use weft_client::views::ViewFreshness;
 

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde_json::json;
-use weft_api::traffic::{AgentEdgeEntry, AgentEdgesResponse};
+use weft_api::mesh::traffic::{AgentEdgeEntry, AgentEdgesResponse};
 use weft_proto::duration;
 use weft_proxy::observe::telemetry::{PairMetrics, ServicePair, TrafficDirection};
 

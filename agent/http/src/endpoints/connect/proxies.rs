@@ -270,7 +270,7 @@ fn upstream(json: &mut JsonWriter, row: &UpstreamStatus) {
 
 #[cfg(test)]
 mod tests {
-    use weft_api::proxies::AgentProxyEntry;
+    use weft_api::mesh::proxies::AgentProxyEntry;
     use weft_mesh::{ProblemSeverity, ProxyProblem};
     use weft_proto::v1;
 

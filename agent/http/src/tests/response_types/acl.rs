@@ -5,7 +5,7 @@ use weft_api::acl::{
     AclAuthMethodOutline, AclAuthMethodRecord, AclBindingRuleRecord, AclPolicyRecord,
     AclTokenRecord,
 };
-use weft_api::own_tokens::OwnTokenEntry;
+use weft_api::agent::own_tokens::OwnTokenEntry;
 use weft_catalog::acl::{MANAGEMENT_POLICY, secret_hash};
 use weft_proto::v1::{self, acl_command::Op, stamped::Command};
 

@@ -8,14 +8,14 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
-use weft_api::agent_self::AgentSelfResponse;
-use weft_api::ca::CaProviderResponse;
+use weft_api::agent::agent_self::AgentSelfResponse;
+use weft_api::agent::findings::AgentFindingsResponse;
+use weft_api::agent::members::GossipMemberEntry;
+use weft_api::agent::metrics::AgentMetricsResponse;
 use weft_api::catalog::ServiceInstanceEntry;
-use weft_api::findings::AgentFindingsResponse;
 use weft_api::health::HealthCheckEntry;
 use weft_api::keyring::KeyringPoolEntry;
-use weft_api::members::GossipMemberEntry;
-use weft_api::metrics::AgentMetricsResponse;
+use weft_api::mesh::ca::CaProviderResponse;
 use weft_api::operator::AutopilotStateResponse;
 use weft_api::upgrade::UpgradeStatusResponse;
 use weft_cluster::{
@@ -105,7 +105,7 @@ async fn local_services_and_checks_match_api_types() {
 async fn host_matches_api_type() {
     let world = World::start().await;
     let response = world.get("/v1/agent/host").await.json();
-    let host: weft_api::host::AgentHostResponse = weft_api::decode(&response).unwrap();
+    let host: weft_api::agent::host::AgentHostResponse = weft_api::decode(&response).unwrap();
     assert!(host.memory.total > 0 && host.memory.available > 0 && host.disk.total > 0);
     // A file system may be full or have no inode counts, so compare these fields with the JSON.
     assert_eq!(response["Disk"]["free"], host.disk.free);

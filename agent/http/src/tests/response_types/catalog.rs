@@ -1,10 +1,10 @@
 //! Contract tests for the endpoints that read the catalog.
 
 use serde_json::json;
-use weft_api::ca::MeshRootsResponse;
 use weft_api::config_outline::ConfigEntryOutline;
-use weft_api::discovery_chain::DiscoveryChainSummary;
 use weft_api::health::{HealthCheckEntry, ServiceHealthEntry};
+use weft_api::mesh::ca::MeshRootsResponse;
+use weft_api::mesh::discovery_chain::DiscoveryChainSummary;
 use weft_api::namespaces::NamespaceDefinitionRecord;
 use weft_api::overview::CatalogOverviewResponse;
 use weft_api::sessions::SessionEntry;

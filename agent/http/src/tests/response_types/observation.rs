@@ -1,11 +1,11 @@
 //! Contract tests for the endpoints that aggregate the reports of all agents.
 
 use serde_json::json;
+use weft_api::agent::findings::ClusterFindingsResponse;
 use weft_api::changes::{ChangedInstanceRecord, RecentChangesResponse};
-use weft_api::findings::ClusterFindingsResponse;
-use weft_api::proxies::ClusterProxiesResponse;
-use weft_api::tap::RefusalsResponse;
-use weft_api::traffic::ClusterTrafficResponse;
+use weft_api::mesh::proxies::ClusterProxiesResponse;
+use weft_api::mesh::tap::RefusalsResponse;
+use weft_api::mesh::traffic::ClusterTrafficResponse;
 use weft_cluster::{CatalogChange, ChangedKind};
 use weft_proto::traffic_names::CLIENTS;
 use weft_proto::v1;

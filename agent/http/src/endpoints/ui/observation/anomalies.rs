@@ -53,7 +53,7 @@ fn write_anomalies(json: &mut JsonWriter, anomalies: &[TrafficAnomaly]) {
 
 #[cfg(test)]
 mod tests {
-    use weft_api::anomalies::AnomaliesResponse;
+    use weft_api::mesh::anomalies::AnomaliesResponse;
     use weft_explain::AnomalyKind;
 
     use super::*;

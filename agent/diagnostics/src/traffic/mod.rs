@@ -5,7 +5,7 @@ pub(crate) mod anomalies;
 pub(crate) mod gone_services;
 mod recent_call;
 
-use weft_api::anomalies::AnomalyEntry;
+use weft_api::mesh::anomalies::AnomalyEntry;
 use weft_base::{ShellCommand, counted};
 use weft_proto::traffic_names::{OUTSIDE, UNKNOWN_DESTINATION, is_service};
 

@@ -8,8 +8,8 @@ pub(crate) mod history;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use weft_api::history::RecentCounter;
-use weft_api::metrics::MetricGaugeEntry;
+use weft_api::agent::history::RecentCounter;
+use weft_api::agent::metrics::MetricGaugeEntry;
 use weft_base::counted;
 
 use self::history::{intervals, retention};

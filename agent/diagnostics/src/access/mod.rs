@@ -5,7 +5,7 @@ pub(crate) mod namespaces;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use weft_api::agent_self::EffectiveAgentSettings;
+use weft_api::agent::agent_self::EffectiveAgentSettings;
 use weft_catalog::acl::{ANONYMOUS_ACCESSOR, MANAGEMENT_POLICY};
 
 use super::diagnostic_check::DiagnosticCheck;

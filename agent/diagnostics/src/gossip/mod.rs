@@ -5,8 +5,8 @@ mod senders;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use weft_api::agent::members::GossipMemberEntry;
 use weft_api::keyring::KeyringPoolEntry;
-use weft_api::members::GossipMemberEntry;
 use weft_base::ShellCommand;
 use weft_proto::duration;
 use weft_proto::migration::AGENT_CHECK;
