@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use http::Method;
-use serde::Deserialize;
+use weft_api::upgrade::{UpgradeMemberEntry, UpgradeStatusResponse};
 use weft_base::terminal::printable_line;
 
 use super::client::{AgentHttpClient, ClientArgs, decode};
@@ -21,30 +21,6 @@ pub(crate) enum UpgradeSubcommand {
         after_help = "Examples:\n  weft operator upgrade finalize\n  weft operator upgrade finalize -o json"
     )]
     Finalize(ClientArgs),
-}
-
-/// The response of `/v1/operator/upgrade` and `/v1/operator/upgrade/finalize`.
-#[derive(Default, Deserialize)]
-#[serde(default, rename_all = "PascalCase")]
-struct UpgradeStatusResponse {
-    cluster_version: u64,
-    target_version: u64,
-    finalized: bool,
-    /// The time of the automatic finalization, if one is scheduled.
-    finalize_at: Option<String>,
-    waiting_for: Vec<String>,
-    members: Vec<UpgradeMemberEntry>,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default, rename_all = "PascalCase")]
-struct UpgradeMemberEntry {
-    node: String,
-    server: bool,
-    alive: bool,
-    build: String,
-    version: u64,
-    ignores_protections: bool,
 }
 
 pub(crate) fn run(command: &UpgradeSubcommand) -> CliResult {
