@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Runs the fuzz targets in fuzz/, and minimizes their corpora.
+"""Runs the fuzz targets in tests/fuzz/, and minimizes their corpora.
 
     tools/fuzz.py                            every target for an hour, one after the other
     tools/fuzz.py --minutes 5 hcl filter     only these targets
@@ -7,9 +7,9 @@
     tools/fuzz.py --minutes 2 --until 60     runs of at most two minutes, until every target has had an hour of CPU time
 
 fuzz/totals.json accumulates the CPU time and the number of inputs of all runs, so that fuzzing can be resumed.
-A minimal set of inputs that add coverage replaces fuzz/corpus/TARGET/generated.tar. The other files in that
-folder are kept. All discovered inputs stay in fuzz/found/TARGET for the next run.
-Inputs that fail a check are saved in fuzz/artifacts/TARGET, and the exit code is then 1.
+A minimal set of inputs that add coverage replaces tests/fuzz/corpus/TARGET/generated.tar. The other files in that
+folder are kept. All discovered inputs stay in tests/fuzz/found/TARGET for the next run.
+Inputs that fail a check are saved in tests/fuzz/artifacts/TARGET, and the exit code is then 1.
 
 Needs a C++ compiler, but neither cargo-fuzz nor a nightly toolchain.
 """
@@ -36,7 +36,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
-FUZZ = ROOT / "fuzz"
+FUZZ = ROOT / "tests/fuzz"
 TOTALS = FUZZ / "totals.json"
 INPUT_BYTES_MAX = 4096
 INPUTS_MAX = 200

@@ -240,7 +240,7 @@ stage_programs() {
 
 stage_format() {
   cargo fmt --all --check
-  cargo fmt --manifest-path fuzz/Cargo.toml --check
+  cargo fmt --manifest-path tests/fuzz/Cargo.toml --check
   tools/unformatted.py
   local python
   mapfile -t python < <(linted '\.py$')
@@ -667,6 +667,6 @@ stage_long_unit() {
 }
 
 stage_fuzz_targets() {
-  cp Cargo.lock fuzz/   # use the same dependency versions as the main workspace
-  RUSTFLAGS="--cfg fuzzing" cargo build --quiet --manifest-path fuzz/Cargo.toml
+  cp Cargo.lock tests/fuzz/   # use the same dependency versions as the main workspace
+  RUSTFLAGS="--cfg fuzzing" cargo build --quiet --manifest-path tests/fuzz/Cargo.toml
 }

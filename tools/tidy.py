@@ -26,7 +26,7 @@ FILE_LINES_MAX = 800
 FUNCTION_LINES_MAX = 120
 FOLDER_FILES_MAX = 30
 # One file for each command, and for each fuzz target.
-FLAT_FOLDERS = {"cli/src", "fuzz/src/bin"}
+FLAT_FOLDERS = {"cli/src", "tests/fuzz/src/bin"}
 # Per 1,000 words of comments.
 VOICES_MAX = 2.0
 ONE_WORD_TYPES_MAX = 0.05
@@ -78,11 +78,20 @@ SYSTEM_INTERFACE = re.compile(
     r"""|"/(?:proc|sys)/|read_dir\("/proc|"/dev/(?:fd/|u?random|log)"""
 )
 # The platform layer, the crates that only work on Linux, and the test tools.
-SYSTEM_INTERFACE_USERS = ("base/src/platform/", "capture/", "agent/containers/", "agent/pods/", "kubernetes/", "chaos/")
+SYSTEM_INTERFACE_USERS = (
+    "lib/base/src/platform/",
+    "proxy/capture/",
+    "agent/containers/",
+    "agent/pods/",
+    "kubernetes/",
+    "tests/chaos/",
+)
 # A misspelt key reads as null, so commands use the types of weft-api. Lookups remain in code for documents that users write.
 JSON_LOOKUP = re.compile(r"""\["[\w.-]+"\]|\.get(?:_mut)?\("[^/]|\.pointer(?:_mut)?\(|\bfield_(?:text|in_any_case)\(""")
 CLI_JSON_LOOKUPS_MAX = 99
-TEST_PARTS = {"tests", "benches", "examples", "bench", "fuzz"}
+TEST_PARTS = {"tests", "benches", "examples", "bench"}
+# Test tools whose sources follow the same rules as the product.
+CHECKED_TEST_TOOLS = ("tests/chaos/", "tests/sim/")
 
 
 @dataclass
@@ -104,7 +113,7 @@ class Figures:
 
 
 def is_test(path: str) -> bool:
-    parts = path.split("/")
+    parts = path.split("/")[1:] if path.startswith(CHECKED_TEST_TOOLS) else path.split("/")
     return bool(TEST_PARTS & set(parts[:-1])) or parts[-1].endswith("tests.rs")
 
 
@@ -244,7 +253,7 @@ def figures_of(files: list[tuple[str, str]]) -> dict[str, Figures]:
             figures.words += len(re.findall(r"[A-Za-z']+", comment.text))
             figures.voices += len(VOICES.findall(comment.text))
         # The portable implementations have the same names as Linux's, and a build has only one of the two.
-        if not path.startswith("base/src/platform/portable"):
+        if not path.startswith("lib/base/src/platform/portable"):
             figures.types += [(name, path) for name in TYPE.findall(code)]
     return by_crate
 

@@ -1,7 +1,7 @@
 //! Measures the servers' cost of streaming views to 10,000 agents: memory, CPU time, and the time for a change to reach
 //! every agent.
 //!
-//! The agents are simulated in this process and do not join the gossip pool, which `sim/` covers.
+//! The agents are simulated in this process and do not join the gossip pool, which `tests/sim/` covers.
 //!
 //! Source: `proto/weft/v1/agents.proto` and `views.proto`, whose field numbers this file repeats.
 

@@ -1,8 +1,8 @@
-//! Replays the inputs found by the fuzz targets in `fuzz/`.
+//! Replays the inputs found by the fuzz targets in `tests/fuzz/`.
 
-#[path = "../../fuzz/checks/cli.rs"]
+#[path = "../../tests/fuzz/checks/cli.rs"]
 pub mod checks;
-#[path = "../../fuzz/checks/replay.rs"]
+#[path = "../../tests/fuzz/checks/replay.rs"]
 pub mod replay;
 
 use replay::replay;

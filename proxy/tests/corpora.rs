@@ -1,10 +1,10 @@
-//! Replays the corpus inputs found by the fuzz targets in `fuzz/`.
+//! Replays the corpus inputs found by the fuzz targets in `tests/fuzz/`.
 
-#[path = "../../fuzz/checks/proxy.rs"]
+#[path = "../../tests/fuzz/checks/proxy.rs"]
 pub mod checks;
-#[path = "../../fuzz/checks/http2.rs"]
+#[path = "../../tests/fuzz/checks/http2.rs"]
 pub mod http2;
-#[path = "../../fuzz/checks/replay.rs"]
+#[path = "../../tests/fuzz/checks/replay.rs"]
 pub mod replay;
 
 use replay::replay;

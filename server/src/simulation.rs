@@ -1,4 +1,4 @@
-//! The replicated state without the surrounding server, for the simulator (`sim/`).
+//! The replicated state without the surrounding server, for the simulator (`tests/sim/`).
 //!
 //! Combines the components that a server uses for writes and reads. A real server never uses this module.
 

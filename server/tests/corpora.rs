@@ -1,8 +1,8 @@
-//! Replays the inputs that the fuzz targets of `fuzz/` have found.
+//! Replays the inputs that the fuzz targets of `tests/fuzz/` have found.
 
-#[path = "../../fuzz/checks/server.rs"]
+#[path = "../../tests/fuzz/checks/server.rs"]
 pub mod checks;
-#[path = "../../fuzz/checks/replay.rs"]
+#[path = "../../tests/fuzz/checks/replay.rs"]
 pub mod replay;
 
 use replay::replay;
@@ -14,7 +14,7 @@ fn archive_fuzz_corpus_replays_without_failure() {
 
 #[test]
 fn archive_with_contradictory_records_is_rejected() {
-    let input = include_bytes!("../../fuzz/corpus/archive/contradiction");
+    let input = include_bytes!("../../tests/fuzz/corpus/archive/contradiction");
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, checks::archive_of(input)).unwrap();
     let error = weft_server::verify_restorable(file.path()).unwrap_err();

@@ -1,8 +1,8 @@
-//! Replays the inputs that the fuzz targets of `fuzz/` have found.
+//! Replays the inputs that the fuzz targets of `tests/fuzz/` have found.
 
-#[path = "../../../fuzz/checks/config.rs"]
+#[path = "../../../tests/fuzz/checks/config.rs"]
 pub mod checks;
-#[path = "../../../fuzz/checks/replay.rs"]
+#[path = "../../../tests/fuzz/checks/replay.rs"]
 pub mod replay;
 
 use replay::replay;

@@ -13,7 +13,7 @@ mod corpora;
 mod datagrams;
 mod deps;
 #[cfg(any(test, fuzzing))]
-#[path = "../../../fuzz/checks/dns.rs"]
+#[path = "../../../tests/fuzz/checks/dns.rs"]
 pub mod fuzz_checks;
 mod hostname_lookup;
 mod limits;

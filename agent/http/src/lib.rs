@@ -47,7 +47,7 @@ mod auth;
 mod config;
 mod endpoints;
 #[cfg(any(test, fuzzing))]
-#[path = "../../../fuzz/checks/api.rs"]
+#[path = "../../../tests/fuzz/checks/api.rs"]
 pub mod fuzz_checks;
 mod metrics;
 mod migration;

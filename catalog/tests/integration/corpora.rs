@@ -1,14 +1,14 @@
-//! Replays the corpora of the fuzz targets in `fuzz/`.
+//! Replays the corpora of the fuzz targets in `tests/fuzz/`.
 
-#[path = "../../../fuzz/checks/catalog.rs"]
+#[path = "../../../tests/fuzz/checks/catalog.rs"]
 pub mod checks;
-#[path = "../../../fuzz/checks/replay.rs"]
+#[path = "../../../tests/fuzz/checks/replay.rs"]
 pub mod replay;
-#[path = "../../../fuzz/checks/states.rs"]
+#[path = "../../../tests/fuzz/checks/states.rs"]
 pub mod states;
-#[path = "../../../fuzz/checks/view_pair.rs"]
+#[path = "../../../tests/fuzz/checks/view_pair.rs"]
 pub mod view_pair;
-#[path = "../../../fuzz/checks/views.rs"]
+#[path = "../../../tests/fuzz/checks/views.rs"]
 pub mod views;
 
 use replay::replay;

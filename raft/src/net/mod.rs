@@ -13,7 +13,7 @@ mod conn;
 mod convert;
 mod follower_votes;
 #[cfg(any(test, fuzzing))]
-#[path = "../../../fuzz/checks/raft_frames.rs"]
+#[path = "../../../tests/fuzz/checks/raft_frames.rs"]
 pub mod fuzz_checks;
 mod leader_query;
 mod newer_log;

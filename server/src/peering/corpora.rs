@@ -1,6 +1,6 @@
 //! Replays the inputs that the fuzz target `peer_messages` has found.
 
-#[path = "../../../fuzz/checks/replay.rs"]
+#[path = "../../../tests/fuzz/checks/replay.rs"]
 #[allow(unreachable_pub, reason = "other crates have it at their root")]
 mod replay;
 

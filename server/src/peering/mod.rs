@@ -16,7 +16,7 @@ pub(crate) mod dialer;
 mod exports;
 mod frozen_services;
 #[cfg(any(test, fuzzing))]
-#[path = "../../../fuzz/checks/peers.rs"]
+#[path = "../../../tests/fuzz/checks/peers.rs"]
 pub mod fuzz_checks;
 mod gateway_exchange;
 mod import_check;

@@ -187,7 +187,7 @@ def unexplained():
     given = re.compile(rf"ApiError::\w+\(\s*(?:StatusCode::\w+,\s*)?{name}|=> {name},|reason(?:: | = ){name}")
     found = set()
     agent = ("agent", *(f"agent/{part}" for part in ("acl", "audit", "config", "dns", "http", "local", "login", "mesh")))
-    for crate in (*agent, "catalog", "cli", "client", "cluster", "gossip", "identity", "outbound", "proxy", "server"):
+    for crate in (*agent, "catalog", "cli", "agent/client", "lib/cluster", "lib/gossip", "lib/identity", "lib/outbound", "proxy", "server"):
         for file in sorted((ROOT / crate / "src").rglob("*.rs")):
             if "tests" not in str(file.relative_to(ROOT)):
                 code = file.read_text().split("#[cfg(test)]")[0]

@@ -18,7 +18,7 @@ python3 -B -m tests.python.docs.generate --check "$weft" || failed=1
 python3 -B -m unittest -q tests.python.docs.test_rules || failed=1
 python3 -B -m tests.python.docs.structure || failed=1
 python3 -B -m tests.python.docs.pages "$weft" "$@" || failed=1
-python3 -B -m tests.python.docs.links docs/src ./*.md bench/*.md fuzz/README.md tests/*.md docs/adr/*.md || failed=1
+python3 -B -m tests.python.docs.links docs/src ./*.md bench/*.md tests/fuzz/README.md tests/*.md docs/adr/*.md || failed=1
 python3 -B -m tests.python.docs.compared || failed=1
 python3 -B -m tests.python.docs.readme_figures || failed=1
 

@@ -8,7 +8,7 @@
 
 pub(super) mod completeness_marker;
 #[cfg(any(test, fuzzing))]
-#[path = "../../../../fuzz/checks/registration_log.rs"]
+#[path = "../../../../tests/fuzz/checks/registration_log.rs"]
 pub mod fuzz_checks;
 pub(super) mod legacy_files;
 mod log;

@@ -1,6 +1,6 @@
-//! Replays the corpus collected by the fuzz targets in `fuzz/`.
+//! Replays the corpus collected by the fuzz targets in `tests/fuzz/`.
 
-#[path = "../../../../fuzz/checks/replay.rs"]
+#[path = "../../../../tests/fuzz/checks/replay.rs"]
 #[allow(unreachable_pub, reason = "other crates have it at their root")]
 mod replay;
 

@@ -8,7 +8,7 @@ reference=$REPOSITORY/docs/src/reference
 {
   grep -oE '`[a-z_.]+[._]too_(many|large|wide)[a-z_]*`' "$reference/errors-and-exit-codes.md"
   grep -oE '`(limits|views)\.[a-z_]+`' "$reference/configuration.md"
-  sed -n 's/.*Self::.* => "\(.*\)",/`\1`/p' "$REPOSITORY/cluster/src/limit.rs"
+  sed -n 's/.*Self::.* => "\(.*\)",/`\1`/p' "$REPOSITORY/lib/cluster/src/limit.rs"
 } | sort -u | while read -r name; do grep -qF "$name" "$PAGE" || echo "not on the page: $name"; done >missing
 cat missing; test ! -s missing
 weft agent -server -bootstrap-expect=1 -bind=127.0.0.1 -data-dir=data >weft.log 2>&1 &

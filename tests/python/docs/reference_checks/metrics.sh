@@ -15,5 +15,5 @@ comm -23 served listed >missing; cat missing; test ! -s missing
 # Every listed metric must exist. Some metrics are exported only after their first sample, so search the source
 # for them.
 for name in $(comm -13 served listed); do
-  grep -rq "\"${name%_total}\"" "$REPOSITORY"/{agent,agent/*,cli,client,cluster,server}/src "$REPOSITORY/src" || { echo "no such metric: $name"; exit 1; }
+  grep -rq "\"${name%_total}\"" "$REPOSITORY"/{agent,agent/*,cli,lib/cluster,server}/src "$REPOSITORY/src" || { echo "no such metric: $name"; exit 1; }
 done

@@ -27,7 +27,7 @@ pub fn replay(target: &str, check: fn(&[u8])) {
     let package = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut folders = package.ancestors();
     let corpus = folders
-        .find_map(|folder| std::fs::read_dir(folder.join("fuzz/corpus").join(target)).ok())
+        .find_map(|folder| std::fs::read_dir(folder.join("tests/fuzz/corpus").join(target)).ok())
         .expect("a corpus");
     note_panics();
     let mut count = 0;

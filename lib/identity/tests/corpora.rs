@@ -1,8 +1,8 @@
-//! Regression tests that replay the corpora of the fuzz targets in `fuzz/`.
+//! Regression tests that replay the corpora of the fuzz targets in `tests/fuzz/`.
 
-#[path = "../../fuzz/checks/identity.rs"]
+#[path = "../../../tests/fuzz/checks/identity.rs"]
 pub mod checks;
-#[path = "../../fuzz/checks/replay.rs"]
+#[path = "../../../tests/fuzz/checks/replay.rs"]
 pub mod replay;
 
 use replay::replay;
