@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Finds import cycles between the modules of a crate.
 
-tools/module_cycles.py             every crate; exit code 1 if a cycle has more than three modules
+tools/module_cycles.py             every crate; exit code 1 if there is a cycle
 tools/module_cycles.py proxy       one crate, with the imports of each cycle
 """
 
@@ -14,7 +14,6 @@ from collections.abc import Iterator
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
-CYCLE_MAX = 3
 
 # Maps an importing module and an imported module to the files that contain the import.
 Imports = dict[str, dict[str, set[str]]]
@@ -126,10 +125,7 @@ def main(crates: list[str]) -> int:
     for source in sources:
         imports = imports_of(source)
         for cycle in cycles_of(imports):
-            if len(cycle) > CYCLE_MAX:
-                status = 1
-            elif not crates:
-                continue
+            status = 1
             print(f"{source.relative_to(ROOT)}: {len(cycle)} modules import each other: {', '.join(sorted(cycle))}")
             for module in sorted(cycle) if crates else []:
                 for target in sorted(cycle & imports[module].keys()):

@@ -1,6 +1,6 @@
 #!/usr/bin/env python3
 """Checks what keeps the source readable for newcomers: wording, names, references, and the sizes of functions, files and folders.
-Also checks that only the platform layer uses the operating system directly.
+Also checks the layers of crates, and that only the platform layer uses the operating system directly.
 
     tools/tidy.py                 the whole tree; exit code 1 if a rule is broken
     tools/tidy.py proxy raft      only these folders
@@ -31,7 +31,7 @@ FLAT_FOLDERS = {"cli/src", "tests/fuzz/src/bin"}
 VOICES_MAX = 2.0
 ONE_WORD_TYPES_MAX = 0.05
 
-# Processes and data have no voice; the glossary of ARCHITECTURE.md has the terms to use.
+# Words that personify processes and data. ARCHITECTURE.md lists the terms to use.
 VOICES = re.compile(
     r"\b(tells?|told|hears?|heard|says?|said|asks?|asked|speaks?|spoke|nobody|somebody|whoever|whom|whose"
     r"|anew|amiss|dice|askers?|answerers?|strangers?)\b",
@@ -86,9 +86,13 @@ SYSTEM_INTERFACE_USERS = (
     "kubernetes/",
     "tests/chaos/",
 )
-# A misspelt key reads as null, so commands use the types of weft-api. Lookups remain in code for documents that users write.
-JSON_LOOKUP = re.compile(r"""\["[\w.-]+"\]|\.get(?:_mut)?\("[^/]|\.pointer(?:_mut)?\(|\bfield_(?:text|in_any_case)\(""")
-CLI_JSON_LOOKUPS_MAX = 99
+# A misspelt key reads as null, so clients of the API use the types of weft-api. Lookups remain for documents that users write.
+JSON_LOOKUP = re.compile(
+    r"""(?<=[\w)\]?])\["[\w.-]+"\]|\.get(?:_mut)?\("[^/]|\.pointer(?:_mut)?\(|\bfield_(?:text|in_any_case)\("""
+)
+JSON_LOOKUPS_MAX = {"cli": 99, "agent/diagnostics": 0}
+TUPLE_PARAMETER = re.compile(r"\bfn \w+(?:<[^{;]*?>)?\((?:[^{;]*?,)?\s*\([\w\s,()&]+\): ")
+TUPLE_BINDING = re.compile(r"\blet \([^=;{]*?=\s+(?=\()")
 TEST_PARTS = {"tests", "benches", "examples", "bench"}
 # Test tools whose sources follow the same rules as the product.
 CHECKED_TEST_TOOLS = ("tests/chaos/", "tests/sim/")
@@ -160,7 +164,7 @@ def words_of(name: str) -> int:
 def unclear_names(path: str, names: Iterable[str]) -> Iterator[str]:
     for name in sorted(set(names)):
         if NAME_PARTS & set(name.lower().split("_")):
-            yield f'{path}: the name {name!r}: use the field\'s term (ARCHITECTURE.md, "Words we use")'
+            yield f'{path}: the name {name!r}: use the field\'s term (ARCHITECTURE.md, "Terms")'
 
 
 def script_and_adr_faults() -> Iterator[str]:
@@ -171,7 +175,7 @@ def script_and_adr_faults() -> Iterator[str]:
             yield from unclear_names(path, (token.string for token in tokens if token.type == tokenize.NAME))
     for path in files_of("docs/adr/*.md"):
         for word in sorted(set(NEVER.findall((ROOT / path).read_text()))):
-            yield f'{path}: {word!r}: use the field\'s term (ARCHITECTURE.md, "Words we use")'
+            yield f'{path}: {word!r}: use the field\'s term (ARCHITECTURE.md, "Terms")'
 
 
 def crowded_folders() -> Iterator[str]:
@@ -205,6 +209,33 @@ def system_interfaces(path: str, code: str) -> Iterator[str]:
             yield f"{path}:{number}: {found[0]!r} depends on the operating system: use or extend weft_base::platform"
 
 
+def is_tuple_statement(code: str, start: int) -> bool:
+    """Returns whether the parenthesis at `start` opens a tuple that ends its statement."""
+    depth = 0
+    has_comma = False
+    for position in range(start, len(code)):
+        character = code[position]
+        depth += (character in "([{") - (character in ")]}")
+        has_comma |= depth == 1 and character == ","
+        if depth == 0:
+            return has_comma and code.startswith(";", position + 1)
+    return False
+
+
+def needless_tuples(path: str, text: str) -> Iterator[str]:
+    """Finds tuples that only bundle parameters or bindings. Clippy has no lint for either."""
+    code = COMMENT_OR_TEXT.sub(lambda found: "\n" * found[0].count("\n"), text)
+
+    def line_of(found: re.Match[str]) -> int:
+        return code.count("\n", 0, found.start()) + 1
+
+    for found in TUPLE_PARAMETER.finditer(code):
+        yield f"{path}:{line_of(found)}: a parameter is a tuple pattern: use separate parameters, or a struct"
+    for found in TUPLE_BINDING.finditer(code):
+        if is_tuple_statement(code, found.end()):
+            yield f"{path}:{line_of(found)}: a `let` binds several values: use one `let` for each value"
+
+
 def faults(path: str, text: str) -> Iterator[str]:
     """What is wrong with one file."""
     lines = text.count("\n")
@@ -214,6 +245,7 @@ def faults(path: str, text: str) -> Iterator[str]:
         if (length := function[0].count("\n") + 1) > FUNCTION_LINES_MAX:
             yield f"{path}: {function[2]} has {length} lines; at most {FUNCTION_LINES_MAX}: give each step a function"
     yield from unclear_names(path, re.findall(r"\w+", COMMENT_OR_TEXT.sub(" ", text)))
+    yield from needless_tuples(path, text)
     if is_test(path):
         return
     yield from system_interfaces(path, without_unit_tests(text))
@@ -222,7 +254,7 @@ def faults(path: str, text: str) -> Iterator[str]:
         if comment.is_doc and (leaning := LEANING.match(comment.text)):
             yield f"{where}: a comment begins with {leaning[0]!r}: it has to make sense alone"
         for word in NEVER.findall(comment.text):
-            yield f'{where}: {word!r}: use the field\'s term (ARCHITECTURE.md, "Words we use")'
+            yield f'{where}: {word!r}: use the field\'s term (ARCHITECTURE.md, "Terms")'
         for document in UNKNOWN_DOCUMENT.finditer(comment.text):
             yield f"{where}: {document[0]!r} is not in the tree: name the ADR, the RFC or Consul's page"
 
@@ -236,10 +268,34 @@ def unknown_types(files: list[tuple[str, str]]) -> Iterator[str]:
 
 
 def json_lookups(files: list[tuple[str, str]]) -> Iterator[str]:
-    commands = (text for path, text in files if path.startswith("cli/") and not is_test(path))
-    count = sum(len(JSON_LOOKUP.findall(without_unit_tests(text))) for text in commands)
-    if count > CLI_JSON_LOOKUPS_MAX:
-        yield f"cli: {count} lookups of JSON by string; at most {CLI_JSON_LOOKUPS_MAX}: read responses into the types of weft-api"
+    for crate, limit in JSON_LOOKUPS_MAX.items():
+        texts = (text for path, text in files if path.startswith(f"{crate}/") and not is_test(path))
+        count = sum(len(JSON_LOOKUP.findall(without_unit_tests(text))) for text in texts)
+        if count > limit:
+            yield f"{crate}: {count} lookups of JSON by string; at most {limit}: read responses into the types of weft-api"
+
+
+def layers() -> dict[str, int]:
+    """Returns the line of each crate in the diagram of ARCHITECTURE.md, counted from the top."""
+    diagram = (ROOT / "ARCHITECTURE.md").read_text().split("<!-- layers -->")[1].split("```")[1]
+    rows = [line.split("│")[2].split() for line in diagram.splitlines() if line.startswith("│")]
+    return {"." if crate == "src" else crate: line for line, row in enumerate(rows) for crate in row}
+
+
+def upward_dependencies() -> Iterator[str]:
+    workspace = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]
+    declared = workspace["dependencies"].items()
+    folders = {name: source["path"] for name, source in declared if isinstance(source, dict) and "path" in source}
+    lines = layers()
+    crates = {crate for crate in workspace["default-members"] if crate.split("/")[0] not in TEST_PARTS}
+    for crate in sorted(crates ^ set(lines)):
+        yield f"ARCHITECTURE.md: {crate!r} must be both a member of the workspace and in the diagram of crates"
+    for crate in sorted(crates & set(lines)):
+        manifest = tomllib.loads((ROOT / crate / "Cargo.toml").read_text())
+        for section in (manifest, *manifest.get("target", {}).values()):
+            for name in section.get("dependencies", {}):
+                if name in folders and lines.get(folders[name], -1) <= lines[crate]:
+                    yield f"{crate}/Cargo.toml: {name} is not below this crate in the diagram of ARCHITECTURE.md"
 
 
 def figures_of(files: list[tuple[str, str]]) -> dict[str, Figures]:
@@ -292,6 +348,7 @@ def main(arguments: list[str]) -> int:
         found += [
             *unknown_types(files),
             *json_lookups(files),
+            *upward_dependencies(),
             *crowded_folders(),
             *tests_that_never_run(),
             *script_and_adr_faults(),
