@@ -53,7 +53,7 @@ docker_compiler_image() {
   ln -s true "$files/usr/bin/apt-get"
   cat >"$files/usr/bin/cargo" <<'END'
 #!/bin/sh -e
-for crate in $(grep -zo 'members = [^]]*' Cargo.toml | grep -ao '[a-z/]\+"' | grep -o '[a-z/]*') .; do grep -q package "$crate/Cargo.toml"; done
+for crate in $(grep -zo 'members = [^]]*' Cargo.toml | grep -ao '[a-z/-]\+"' | grep -o '[a-z/-]*') .; do grep -q package "$crate/Cargo.toml"; done
 mkdir -p target/dist && ln -sf /weft /weft-* target/dist
 END
   chmod 755 "$files" "$files/usr/bin/cargo"
