@@ -6,7 +6,7 @@
     tools/fuzz.py --jobs 4 -o json           four targets at a time; the result as JSON
     tools/fuzz.py --minutes 2 --until 60     runs of at most two minutes, until every target has had an hour of CPU time
 
-fuzz/totals.json accumulates the CPU time and the number of inputs of all runs, so that fuzzing can be resumed.
+tests/fuzz/totals.json accumulates the CPU time and the number of inputs of all runs, so that fuzzing can be resumed.
 A minimal set of inputs that add coverage replaces tests/fuzz/corpus/TARGET/generated.tar. The other files in that
 folder are kept. All discovered inputs stay in tests/fuzz/found/TARGET for the next run.
 Inputs that fail a check are saved in tests/fuzz/artifacts/TARGET, and the exit code is then 1.
