@@ -2,6 +2,7 @@
 
 use std::process::{Command, Output};
 
+use weft_base::platform::PlatformFeature;
 use weft_harness::fake::FakeAgent;
 use weft_harness::{World, output_text, weft};
 
@@ -46,7 +47,7 @@ fn misspelt_proxy_or_gateway_name_produces_suggestion() {
             "edge",
         ),
     ];
-    if cfg!(target_os = "linux") {
+    if PlatformFeature::TransparentCapture.is_supported() {
         cases.push((
             vec!["connect", "redirect-traffic", "-print", "-proxy-id=ordres"],
             "orders",

@@ -100,7 +100,6 @@ async fn local_services_and_checks_match_api_types() {
     world.stop().await;
 }
 
-#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn host_matches_api_type() {
     let world = World::start().await;
