@@ -132,6 +132,10 @@ test_removal() {
 }
 
 test_reboot() {
+  # A shutdown stops and continues all processes of the machine, including the commands below that wait for the boot.
+  # shellcheck disable=SC2016  # for the machine's shell
+  expect "a command that is stopped and continued returns its exit code" 7 '^continued$' timeout 30 ssh root@10.0.0.13 \
+    '(while sleep 0.2 && kill -CONT $$; do :; done) &>/dev/null & kill -STOP $$; echo continued; exit 7'
   for machine in 13 24; do on $machine 'touch /run/before-reboot; systemctl --no-block reboot' || true; done
   for machine in 13 24; do
     eventually "$machine starts weft at boot" '^active$' on $machine 'test ! -e /run/before-reboot && systemctl is-active weft'
