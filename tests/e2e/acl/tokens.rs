@@ -3,59 +3,76 @@
 //! Per-route checks are in `matrix.rs`, and login tests are in `login.rs`.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use serde_json::{Value, json};
 use weft_harness::acl::{self, MANAGEMENT};
 use weft_harness::dns::{self, A};
-use weft_harness::{Api, World, output_text};
+use weft_harness::{Api, World, output_text, wait};
 
 /// A secret that does not belong to any token.
 const UNKNOWN: &str = "11111111-2222-4333-8444-555555555555";
 const ANONYMOUS: &str = "00000000-0000-0000-0000-000000000002";
 
-/// Writes and reads a key on each server in turn. Returns the number of successful requests and the bodies of all
-/// denied requests.
-fn use_a_key(servers: &[Api], over: &AtomicBool) -> (u64, Vec<String>) {
+/// The number of requests that each server must answer successfully after each restart.
+const SUCCESSES_PER_RESTART: u64 = 6;
+
+/// The state that the test shares with its background client.
+#[derive(Default)]
+struct KeyClient {
+    /// The number of successful requests to each server.
+    successes: [AtomicU64; 3],
+    stop: AtomicBool,
+}
+
+/// Writes and reads a key on each server in turn. Returns the bodies of all denied requests.
+fn use_a_key(servers: &[Api], client: &KeyClient) -> Vec<String> {
     let path = "/v1/kv/orders/1";
-    let mut succeeded = 0;
     let mut refused = Vec::new();
-    for (n, api) in (0_u64..).zip(servers.iter().cycle()) {
-        if over.load(Ordering::SeqCst) {
+    for (n, (api, successes)) in (0_u64..).zip(servers.iter().zip(&client.successes).cycle()) {
+        if client.stop.load(Ordering::SeqCst) {
             break;
         }
         // Ignore transport errors, because a restarting server does not respond.
         let replies = [api.put(path, n.to_string()), api.get(path)];
         for reply in replies.into_iter().flatten() {
-            succeeded += u64::from(reply.status == 200);
+            successes.fetch_add(u64::from(reply.status == 200), Ordering::SeqCst);
             if matches!(reply.status, 401 | 403) {
                 refused.push(reply.text());
             }
         }
     }
-    (succeeded, refused)
+    refused
 }
 
-fn restart_each(w: &mut World, default_policy: &str) {
+/// Restarts the servers one at a time, and checks that all servers serve the client after each restart.
+fn restart_each(w: &mut World, default_policy: &str, client: &KeyClient) {
     for n in w.names() {
         w.argument(n, acl::settings(default_policy));
         w.stop(n);
         w.restart(n);
         w.wait_passing(n);
+        let counts = || client.successes.iter().map(|c| c.load(Ordering::SeqCst));
+        let goals: Vec<u64> = counts().map(|c| c + SUCCESSES_PER_RESTART).collect();
+        let what = format!("successful requests after server {n} switched to {default_policy}");
+        wait::until(&what, || {
+            let all_served = counts().zip(&goals).all(|(count, goal)| count >= *goal);
+            all_served.then_some(())
+        });
     }
 }
 
 #[test]
 fn enabling_acls_does_not_interrupt_clients_with_tokens() {
     let mut w = World::plain(3).with_token(MANAGEMENT).start();
-    let over = Arc::new(AtomicBool::new(false));
+    let client = Arc::new(KeyClient::default());
     let servers: Vec<Api> = w.names().into_iter().map(|n| w.at(n)).collect();
-    let client = std::thread::spawn({
-        let over = Arc::clone(&over);
-        move || use_a_key(&servers, &over)
+    let requests = std::thread::spawn({
+        let client = Arc::clone(&client);
+        move || use_a_key(&servers, &client)
     });
-    restart_each(&mut w, "allow");
+    restart_each(&mut w, "allow", &client);
 
     // Simulate a client that has no token yet. `acl report` must list its request before the default policy changes to
     // deny.
@@ -69,11 +86,10 @@ fn enabling_acls_does_not_interrupt_clients_with_tokens() {
     assert_eq!(row["Resource"], "key", "{row}");
     assert_eq!(row["Access"], "read", "{row}");
 
-    restart_each(&mut w, "deny");
+    restart_each(&mut w, "deny", &client);
     assert_eq!(forgotten.get("/v1/kv/orders/1").unwrap().status, 403);
-    over.store(true, Ordering::SeqCst);
-    let (succeeded, refused) = client.join().unwrap();
-    assert!(succeeded > 100, "{succeeded}");
+    client.stop.store(true, Ordering::SeqCst);
+    let refused = requests.join().unwrap();
     assert_eq!(refused, [""; 0]);
 }
 
