@@ -165,6 +165,7 @@ machine() {
   init=$(pgrep -P "$(cat "$MACHINES/$name.pid")") || { echo "$name is not up" >&2; return 1; }
   # A shell forks the command, because nsenter stops itself when its child is stopped. At shutdown, systemd stops and
   # continues the processes inside the machine. nsenter would stay stopped, and its zombie child would block the reboot.
+  # `exit` prevents the shell from running the command without a fork, which would leave it in the host's PID namespace.
   # shellcheck disable=SC2016  # for the inner shell
   nsenter --target "$init" --mount --uts --ipc --net --pid --wdns=/root --no-fork /bin/sh -c '"$@"; exit' sh \
     env -i PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin HOME=/root LC_ALL=C.UTF-8 "$@"
