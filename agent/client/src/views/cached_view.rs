@@ -252,6 +252,11 @@ impl ServerContact {
         self.open.load(Ordering::SeqCst)
     }
 
+    /// Returns `true` if a server has accepted a subscription stream since this agent started.
+    pub(super) fn was_ever_open(&self) -> bool {
+        self.last_contact() != NEVER
+    }
+
     pub(super) fn has_leader(&self) -> bool {
         self.leader.load(Ordering::SeqCst)
     }

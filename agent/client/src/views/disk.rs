@@ -283,13 +283,14 @@ impl ViewStore {
 
     fn write_contact(&self, inner: &CatalogViewsInner, contact: &ServerContact) -> io::Result<()> {
         let files = self.files.lock();
-        let behind = inner
-            .all()
-            .into_iter()
-            .filter(|view| !view.is_live() || !files.contains_key(&file_of(&view.topic)));
+        let last_contact = contact.last_contact();
+        // Compare times instead of checking `is_live`, because the session may already be closed at shutdown.
+        let behind = inner.all().into_iter().filter(|view| {
+            view.as_of(contact) < last_contact || !files.contains_key(&file_of(&view.topic))
+        });
         let stored = StoredContact {
             cluster_id: contact.frontier().0,
-            at_millis: to_wall_millis(inner, contact.last_contact()),
+            at_millis: to_wall_millis(inner, last_contact),
             behind: behind.map(|view| file_of(&view.topic)).collect(),
             cluster_version: CLUSTER_VERSION_MAX,
         };
@@ -318,7 +319,11 @@ pub(super) async fn write_changes(inner: Arc<CatalogViewsInner>, stop: Cancellat
             }
         };
         // The contact file is written after the view files, because it records which of them were up to date.
-        let writes_contact = (is_contact_due || stopped) && inner.contact.is_open();
+        let writes_contact = if stopped {
+            inner.contact.was_ever_open()
+        } else {
+            is_contact_due && inner.contact.is_open()
+        };
         is_contact_due &= !writes_contact;
         let writing = inner.clone();
         let written = tokio::task::spawn_blocking(move || {

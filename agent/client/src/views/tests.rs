@@ -305,6 +305,44 @@ async fn view_is_refetched_when_delta_does_not_match() {
 }
 
 #[tokio::test]
+async fn age_of_unchanged_view_counts_from_last_contact_before_shutdown() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = ViewsConfig {
+        dir: Some(dir.path().to_owned()),
+        ..ViewsConfig::default()
+    };
+    let web = ViewTopic::service("web");
+    let unconfirmed = ViewTopic::service("unconfirmed");
+    for topic in [&web, &unconfirmed] {
+        let content = view_file::encode_content(topic, &CatalogState::default(), 1_000_000_000);
+        std::fs::write(dir.path().join(disk::file_of(topic)), content).unwrap();
+    }
+    let mut fixture = ViewsFixture::at(config.clone(), 100_000);
+    let mut server = fixture.serve().await;
+    for request in [server.topic().await, server.topic().await] {
+        if request.topic == Some(web.to_wire()) {
+            let id = request.id;
+            server.send_reply(Reply::Unchanged(v1::ViewUnchanged { id, index: 1 }));
+        }
+    }
+    fixture.advance_clock(Duration::from_secs(60));
+    server.bookmark(Duration::ZERO);
+    fixture
+        .until(|views| views.inner.contact.last_contact() == 160_000)
+        .await;
+    fixture.end().await;
+
+    // The second start checks that a run without servers keeps the stored time.
+    for _ in 0..2 {
+        let fixture = ViewsFixture::at(config.clone(), 170_000);
+        let age = |topic| fixture.views.look(topic).unwrap().age;
+        assert_eq!(age(&web), Duration::from_secs(10));
+        assert_eq!(age(&unconfirmed), Duration::from_secs(170));
+        fixture.end().await;
+    }
+}
+
+#[tokio::test]
 async fn stale_view_survives_restart_and_resumes_on_reconnect() {
     let dir = tempfile::tempdir().unwrap();
     let config = ViewsConfig {
