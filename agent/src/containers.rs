@@ -90,6 +90,7 @@ pub(crate) fn follow(
             api,
             dns_api: with_token(None, TokenSlot::Dns),
             mirrors_projects: docker.namespaces,
+            default_scope: docker.service_scope,
             acme: docker.acme.clone(),
             names_file: config
                 .data_dir

@@ -9,6 +9,7 @@
 //! - [`duration`]: Go duration strings.
 //! - [`duration_histogram`]: a histogram of durations.
 //! - [`service_name`]: namespaced service names.
+//! - [`service_scope`]: the hosts that a Compose service name may reach.
 //! - [`json`]: Consul-compatible JSON encoding.
 //!
 //! This crate performs no I/O, spawns no tasks and contains no domain logic.
@@ -25,6 +26,7 @@ pub mod migration;
 mod observed_proxy;
 pub mod schema;
 pub mod service_name;
+pub mod service_scope;
 pub mod traffic_names;
 
 /// Records, commands and RPC services generated from `proto/weft/v1/*.proto`.

@@ -382,7 +382,8 @@ impl EndpointBalancer {
         self.pick_matching(|e| !e.is_in(tried), cursor, now, hashed, rng)
     }
 
-    fn pick_matching(
+    /// Selects an endpoint that is not ejected and satisfies `is_wanted`.
+    pub(crate) fn pick_matching(
         &self,
         is_wanted: impl Fn(&Endpoint) -> bool,
         cursor: &mut RoundRobinCursor,

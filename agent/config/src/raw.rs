@@ -377,7 +377,7 @@ raw! {
 raw! {
     RawDocker {
         acme_ca_file: String, acme_directory: String, acme_email: String, capture_socket: String, enabled: bool, namespaces: bool,
-        socket: String, token: String
+        service_scope: String, socket: String, token: String
     }
 }
 raw! {

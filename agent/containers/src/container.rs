@@ -20,6 +20,8 @@ pub(crate) struct Container {
     /// Names of the networks that the container is attached to.
     pub(crate) networks: BTreeSet<String>,
     pub(crate) network_mode: NetworkMode,
+    /// True if the container has been created, but has never been started.
+    pub(crate) is_new: bool,
     pub(crate) running: Option<RunningContainer>,
 }
 
@@ -70,6 +72,8 @@ pub(crate) struct RunningContainer {
     /// Exposed TCP ports.
     pub(crate) ports: ExposedPorts,
     pub(crate) udp_ports: ExposedPorts,
+    /// Maps every host address at which a TCP port is published to that port.
+    pub(crate) bindings: BTreeMap<SocketAddr, u16>,
     /// Environment variables that start with `SERVICE_`.
     pub(crate) variables: BTreeMap<String, String>,
     /// Reason why the container is unhealthy. `None` if it is healthy or has no `HEALTHCHECK`.

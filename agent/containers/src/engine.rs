@@ -169,6 +169,7 @@ impl ContainerSource for ContainerEngine {
                     None if mode == "host" => NetworkMode::Host,
                     None => NetworkMode::Own,
                 },
+                is_new: summary.state == Some(ContainerSummaryStateEnum::CREATED),
                 running: None,
             };
             (
@@ -319,6 +320,9 @@ fn running(inspected: ContainerInspectResponse) -> Option<RunningContainer> {
         resolver: None,
         ports: exposed_ports(&ports, "/tcp"),
         udp_ports: exposed_ports(&ports, "/udp"),
+        bindings: published_addresses(&ports, "/tcp")
+            .flat_map(|(port, outer)| outer.into_iter().map(move |address| (address, port)))
+            .collect(),
         variables: variables
             .map(|(name, value)| (name.to_owned(), value.to_owned()))
             .collect(),
@@ -333,7 +337,24 @@ fn running(inspected: ContainerInspectResponse) -> Option<RunningContainer> {
 }
 
 fn exposed_ports(all: &PortMap, protocol: &str) -> ExposedPorts {
-    let ports = all.iter().filter_map(|(name, bindings)| {
+    published_addresses(all, protocol)
+        .map(|(port, outer)| {
+            (
+                port,
+                outer
+                    .into_iter()
+                    .min_by_key(|outer| outer.ip().is_loopback()),
+            )
+        })
+        .collect()
+}
+
+/// Returns each exposed port of `protocol` with the host addresses at which the port is published.
+fn published_addresses(
+    all: &PortMap,
+    protocol: &str,
+) -> impl Iterator<Item = (u16, Vec<SocketAddr>)> {
+    all.iter().filter_map(move |(name, bindings)| {
         let outer = bindings.iter().flatten().filter_map(|binding| {
             let address = binding
                 .host_ip
@@ -344,12 +365,8 @@ fn exposed_ports(all: &PortMap, protocol: &str) -> ExposedPorts {
                 binding.host_port.as_deref()?.parse().ok()?,
             ))
         });
-        Some((
-            name.strip_suffix(protocol)?.parse().ok()?,
-            outer.min_by_key(|outer| outer.ip().is_loopback()),
-        ))
-    });
-    ports.collect()
+        Some((name.strip_suffix(protocol)?.parse().ok()?, outer.collect()))
+    })
 }
 
 fn unhealthy_reason(state: &ContainerState) -> Option<String> {

@@ -2,17 +2,18 @@
 //!
 //! Determines each container's namespace, project and capture rules. Performs no I/O.
 
-use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use weft_capture::{CaptureRules, HostPorts};
 use weft_config::definition::{
     AddressOwner, ContainerNetwork, ContainerOrigin, ContainerProject, PROJECT_META,
-    ServiceDefinition, UnknownKeys,
+    PUBLISHED_META, ServiceDefinition, UnknownKeys,
 };
 use weft_proto::service_name::{ServiceName, key_in};
+use weft_proto::service_scope::{SCOPE_META, ServiceScope};
 use weft_proto::v1;
 
 use crate::container::{Container, NetworkMode, RunningContainer, published};
@@ -43,6 +44,12 @@ pub(crate) struct PlannedContainer {
 pub(crate) type PlannedContainers<'a> =
     Vec<(&'a Container, &'a RunningContainer, PlannedContainer)>;
 
+/// The services of a project that have a container on this host, with their scopes.
+type HostServices = BTreeMap<String, Option<ServiceScope>>;
+
+/// Maximum number of ports in [`PUBLISHED_META`]. A published range could exceed the size limit of a metadata value.
+const LISTED_PORTS_MAX: usize = 8;
+
 /// A container and the services that its labels declare.
 struct LabelledContainer<'a> {
     container: &'a Container,
@@ -64,6 +71,7 @@ impl LabelledContainer<'_> {
 pub(crate) struct InstancePlanner {
     helper: PathBuf,
     mirrors_projects: bool,
+    default_scope: Option<ServiceScope>,
     addresses: AddressOwners,
     /// Placements used by the previous agent process, by container ID.
     inherited: BTreeMap<String, Placement>,
@@ -89,6 +97,7 @@ impl InstancePlanner {
             let owner = AddressOwner {
                 service: service.name.clone(),
                 project,
+                scope: origin.network.as_ref().and_then(|network| network.scope),
             };
             if let Some(network) = &origin.network {
                 addresses.0.extend(network.former_addresses.clone());
@@ -103,9 +112,55 @@ impl InstancePlanner {
         Self {
             helper,
             mirrors_projects,
+            default_scope: None,
             addresses,
             inherited,
         }
+    }
+
+    /// Sets the scope of the projects' services that have no `weft.scope` label.
+    pub(crate) fn with_default_scope(mut self, scope: Option<ServiceScope>) -> Self {
+        self.default_scope = scope;
+        // The previous agent process may have recorded the addresses of stopped containers without the setting.
+        for owner in self
+            .addresses
+            .0
+            .values_mut()
+            .filter(|owner| owner.project.is_some())
+        {
+            owner.scope = owner.scope.or(scope);
+        }
+        self
+    }
+
+    /// Returns the scope of a container's service. The default scope does not apply to services without a project.
+    fn scope(&self, one: &LabelledContainer<'_>) -> Option<ServiceScope> {
+        match one.services.iter().flatten().next() {
+            Some(service) => service.scope.or(one.claim().and(self.default_scope)),
+            None => self.default_scope,
+        }
+    }
+
+    /// Returns the names of each project's services on this host. If containers disagree about a scope, the newest
+    /// container decides.
+    fn host_services<'c>(
+        &self,
+        all: &'c [LabelledContainer<'_>],
+    ) -> BTreeMap<&'c str, HostServices> {
+        let mut projects = BTreeMap::<_, HostServices>::new();
+        for one in all.iter().filter(|one| !one.container.is_one_off()) {
+            let labelled = one
+                .services
+                .iter()
+                .flatten()
+                .map(|service| service.name.clone());
+            let names =
+                labelled.chain([one.container.compose_label("service").to_ascii_lowercase()]);
+            let scope = self.scope(one);
+            let services = projects.entry(one.project.as_str()).or_default();
+            services.extend(names.map(|name| (name, scope)));
+        }
+        projects
     }
 
     /// Plans the running containers using the `results` of earlier declarations, and also returns the current
@@ -124,6 +179,7 @@ impl InstancePlanner {
         let mut all: Vec<_> = labelled.collect();
         all.sort_by_key(|one| (one.container.created, &one.container.name));
         let host = self.declarations(&all);
+        let host_services = self.host_services(&all);
         let running = all
             .iter()
             .filter_map(|one| Some((one, one.container.running.as_ref()?)));
@@ -149,7 +205,12 @@ impl InstancePlanner {
                 let Some(namespace) = self.namespace(one, &results.placements) else {
                     return waiting(services, state, problems);
                 };
-                let project = self.project(one, &host, &results.placements);
+                let project = self.project(
+                    one,
+                    &host,
+                    &results.placements,
+                    host_services.get(one.project.as_str()),
+                );
                 let mut planned =
                     self.plan_one(one, state, namespace, project, &mut former, token)?;
                 planned.warnings.extend(problems);
@@ -200,6 +261,7 @@ impl InstancePlanner {
         Some(AddressOwner {
             service: key_in(self.namespace(one, placements)?, &service.name),
             project: one.claim().map(|_| one.project.clone()),
+            scope: self.scope(one),
         })
     }
 
@@ -260,6 +322,7 @@ impl InstancePlanner {
         one: &LabelledContainer<'_>,
         host: &HostDeclarations,
         placements: &Placements,
+        host_services: Option<&HostServices>,
     ) -> Option<ContainerProject> {
         let claimed = host
             .claims
@@ -278,6 +341,8 @@ impl InstancePlanner {
                 .map(|service| service.name().to_owned())
                 .collect(),
             is_shared: one.claim().is_none(),
+            host_services: host_services.cloned().unwrap_or_default(),
+            default_scope: self.default_scope,
         })
     }
 
@@ -307,6 +372,20 @@ impl InstancePlanner {
             if let Some(owner) = owner {
                 body["Meta"][PROJECT_META] = owner.into();
             }
+            let scope = self.scope(one).filter(|_| service.mesh.is_some());
+            if let Some(scope) = scope {
+                body["Meta"][SCOPE_META] = scope.as_str().into();
+            }
+            let published_ports = service
+                .mesh
+                .as_ref()
+                .map(|(rules, _)| closed_bindings(rules, state))
+                .unwrap_or_default();
+            if !published_ports.is_empty() {
+                let ports: BTreeSet<_> = published_ports.keys().map(SocketAddr::port).collect();
+                let ports = ports.iter().take(LISTED_PORTS_MAX).map(u16::to_string);
+                body["Meta"][PUBLISHED_META] = Vec::from_iter(ports).join(",").into();
+            }
             let mut definition = ServiceDefinition::parse(&body, UnknownKeys::Ignore)
                 .map_err(|why| why.to_string())?;
             let mut origin = ContainerOrigin {
@@ -326,13 +405,19 @@ impl InstancePlanner {
                         .collect(),
                     is_stopping: state.is_stopping,
                     compose_service: container.compose_label("service").to_ascii_lowercase(),
+                    scope,
+                    published_ports,
                     project: project.clone(),
                     pod: None,
                 });
                 planned.capture = Some(capture_rules(rules, state));
-                planned
-                    .warnings
-                    .extend(port_warnings(&definition.service, rules, entries, state));
+                planned.warnings.extend(port_warnings(
+                    &definition.service,
+                    service,
+                    rules,
+                    entries,
+                    state,
+                ));
             }
             definition.container = Some(Arc::new(origin));
             if let Some(sidecar) = &mut definition.sidecar {
@@ -383,13 +468,21 @@ fn capture_rules(labelled: &CaptureRules, state: &RunningContainer) -> CaptureRu
     }
 }
 
+/// Returns the published TCP ports that containers can address, but that reject callers without an identity.
+fn closed_bindings(rules: &CaptureRules, state: &RunningContainer) -> BTreeMap<SocketAddr, u16> {
+    let mut bindings = state.bindings.clone();
+    bindings.retain(|outer, port| !outer.ip().is_loopback() && !rules.public_ports.contains(port));
+    bindings
+}
+
 fn port_warnings(
     instance: &v1::Service,
+    service: &LabelledService,
     rules: &CaptureRules,
     entries: &DeclaredEntries,
     state: &RunningContainer,
 ) -> Vec<String> {
-    let open: std::collections::BTreeSet<_> = published(&state.ports, false)
+    let open: BTreeSet<_> = published(&state.ports, false)
         .chain(published(&state.udp_ports, false))
         .collect();
     let closed = open
@@ -398,13 +491,17 @@ fn port_warnings(
     let mut warnings: Vec<_> = closed
         .map(|port| {
             format!(
-                "its published port {port} refuses all callers, because they have no certificate: \
+                "its published port {port} refuses callers outside the mesh and on other hosts: \
                  weft.public={port} opens it"
             )
         })
         .collect();
     if instance.port == 0 && (entries.route.is_some() || entries.protocol.is_some()) {
         warnings.push("its route or protocol has no port: add expose or weft.port".to_owned());
+    }
+    if instance.port == 0 && service.scope == Some(ServiceScope::Cluster) {
+        warnings
+            .push("weft.scope=cluster has no port to balance: add expose or weft.port".to_owned());
     }
     warnings
 }

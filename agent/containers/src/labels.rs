@@ -9,8 +9,9 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use weft_base::nearest_name;
 use weft_capture::CaptureRules;
-use weft_config::definition::{CONTAINER_META, PROJECT_META};
+use weft_config::definition::{CONTAINER_META, PROJECT_META, PUBLISHED_META};
 use weft_proto::service_name::{ServiceName, WILDCARD, parse_namespace};
+use weft_proto::service_scope::{SCOPE_META, ServiceScope};
 
 use crate::placement::namespace_of;
 
@@ -27,7 +28,7 @@ const COMMON_LABELS: [&str; 8] = [
     "weft.check.interval",
     MESH,
 ];
-const MESH_LABELS: [&str; 7] = [
+const MESH_LABELS: [&str; 8] = [
     "weft.allow",
     "weft.audit",
     "weft.public",
@@ -35,6 +36,7 @@ const MESH_LABELS: [&str; 7] = [
     "weft.protocol",
     "weft.route",
     "weft.gateway",
+    "weft.scope",
 ];
 const PROTOCOLS: [&str; 4] = ["tcp", "http", "http2", "grpc"];
 
@@ -56,6 +58,7 @@ pub(crate) struct LabelledService {
     pub(crate) warnings: Vec<String>,
     /// True if the service is not owned by a project, and is therefore registered in `default`.
     pub(crate) is_shared: bool,
+    pub(crate) scope: Option<ServiceScope>,
     /// Capture rules and declared config entries. `None` if the service is not in the mesh.
     pub(crate) mesh: Option<(CaptureRules, DeclaredEntries)>,
 }
@@ -127,7 +130,7 @@ pub(crate) fn parse(labels: &Labels) -> Result<Option<LabelledService>, String> 
             None => format!("there is no label {name}"),
         });
     }
-    if let Some(key) = [PROJECT_META, CONTAINER_META]
+    if let Some(key) = [PROJECT_META, CONTAINER_META, SCOPE_META, PUBLISHED_META]
         .iter()
         .find(|key| labels.contains_key(&format!("{META}{key}")))
     {
@@ -167,6 +170,9 @@ pub(crate) fn parse(labels: &Labels) -> Result<Option<LabelledService>, String> 
         },
         warnings: Vec::new(),
         is_shared: flag(labels, "weft.shared")?,
+        scope: get("weft.scope")
+            .map(|text| text.parse().map_err(|why| format!("weft.scope: {why}")))
+            .transpose()?,
         mesh: if is_in_mesh {
             Some((capture_rules(labels)?, declared_entries(labels)?))
         } else {
@@ -368,6 +374,11 @@ mod tests {
             (
                 "weft.service=a weft.mesh=true weft.exclude=a",
                 "neither a port nor a network",
+                true,
+            ),
+            (
+                "weft.service=a weft.mesh=true weft.scope=local",
+                "weft.scope: \"local\" is not one of",
                 true,
             ),
             ("weft.mesh=true", "weft.service is missing", true),

@@ -118,6 +118,7 @@ fn service(
     let mut tags = list(settings.remove("tags").as_ref());
     tags.extend(is_udp.then(|| "udp".to_owned()));
     LabelledService {
+        scope: None,
         name,
         id: settings.remove("id"),
         port: Some(port),

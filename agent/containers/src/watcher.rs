@@ -59,6 +59,8 @@ pub struct WatcherConfig {
     pub dns_api: Arc<dyn AgentHttpApi>,
     /// True if each Compose project is mapped to its own namespace.
     pub mirrors_projects: bool,
+    /// Scope of the projects' services that have no `weft.scope` label.
+    pub default_scope: Option<weft_proto::service_scope::ServiceScope>,
     /// ACME settings for the built-in gateway. If `None`, routes require a gateway configured by an operator.
     pub acme: Option<weft_config::runtime::DockerAcmeConfig>,
     /// File that persists which project owns each service name.
@@ -142,7 +144,8 @@ impl ContainerWatcher {
                 config.helper_socket.clone(),
                 config.mirrors_projects,
                 registered,
-            ),
+            )
+            .with_default_scope(config.default_scope),
             protection: ContainerProtection::new(helper),
             config,
             containers: Vec::new(),

@@ -1,10 +1,14 @@
 //! Diagnostic checks for the containers that the agent watches.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+
+use weft_config::definition::PROJECT_META;
+use weft_proto::service_scope::SCOPE_META;
 
 use super::diagnostic_check::DiagnosticCheck;
 use super::facts::{AgentCheck, CheckFacts};
-use super::verdict::{CheckResult, CheckVerdict, pass_if_empty};
+use super::verdict::{CheckProblem, CheckResult, CheckVerdict, pass_if_empty};
 
 pub(crate) const CHECKS: &[AgentCheck] = &[DiagnosticCheck {
     id: "containers.labels",
@@ -12,6 +16,22 @@ pub(crate) const CHECKS: &[AgentCheck] = &[DiagnosticCheck {
     hint: "weft containers shows the state of each container",
     evaluate: labels,
 }];
+
+pub(crate) const COMMAND_CHECKS: &[AgentCheck] = &[DiagnosticCheck {
+    id: "containers.scope",
+    condition: "no Compose service name reaches another host by accident",
+    hint: "set docker.service_scope = \"host\" on these hosts, and add the label weft.scope=failover to each service that other hosts must reach",
+    evaluate: scopes,
+}];
+
+/// The hosts of a Compose project that run services without a scope.
+#[derive(Default)]
+struct UnscopedProject<'a> {
+    hosts: BTreeSet<&'a str>,
+    services: BTreeSet<&'a str>,
+    /// All hosts that run these services, including hosts that have set a scope.
+    all_hosts: BTreeSet<&'a str>,
+}
 
 /// Skips the calling check if the mesh only covers the containers of a single host. No other machine can join such a
 /// mesh, so advice for clusters does not apply.
@@ -51,4 +71,38 @@ fn labels(facts: &CheckFacts) -> CheckResult {
             .collect(),
         CheckVerdict::Failed,
     )
+}
+
+fn scopes(facts: &CheckFacts) -> CheckResult {
+    let names = facts.unscoped_services()?.keys();
+    // Collect before using `?`, so that all services are requested in the same round.
+    let services: Vec<_> = names.map(|name| facts.instances(name)).collect();
+    let mut projects = BTreeMap::<&str, UnscopedProject<'_>>::new();
+    for instances in services {
+        for instance in instances? {
+            let Some(project) = instance.service.meta.get(PROJECT_META) else {
+                continue;
+            };
+            let project = projects.entry(project).or_default();
+            project.all_hosts.insert(&instance.node.node);
+            if !instance.service.meta.contains_key(SCOPE_META) {
+                project.hosts.insert(&instance.node.node);
+                project.services.insert(&instance.service.service);
+            }
+        }
+    }
+    projects.retain(|_, project| project.all_hosts.len() > 1 && !project.hosts.is_empty());
+    if projects.is_empty() {
+        return Ok(CheckVerdict::passed());
+    }
+    // The list is not truncated, because the operator has to decide on a scope for every project.
+    let problems = projects.into_iter().map(|(name, project)| {
+        CheckProblem::new(format!(
+            "the project {name} runs on {} hosts, and on {} the names {} can reach the containers of another host",
+            project.all_hosts.len(),
+            Vec::from_iter(project.hosts).join(", "),
+            Vec::from_iter(project.services).join(", "),
+        ))
+    });
+    Ok(CheckVerdict::Warning(problems.collect()))
 }

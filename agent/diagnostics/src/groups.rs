@@ -66,6 +66,11 @@ pub(crate) static GROUPS: &[CheckGroup] = &[
         CheckScope::Mesh,
         traffic::gone_services::MESH_CHECKS,
     ),
+    group(
+        "Services",
+        CheckScope::Command,
+        crate::containers::COMMAND_CHECKS,
+    ),
     group("Locks", CheckScope::Cluster, locks::CLUSTER_CHECKS),
     group(
         "Settings of the mesh",

@@ -13,13 +13,14 @@ use weft_catalog::config_entry::ParsedConfigEntry;
 use weft_proto::service_name::ServiceName;
 
 use super::paths::{
-    ANOMALIES, CHECK_CHANGES, CHECKS, CRITICAL_CHECKS, ENTRIES, MESH_PROXIES, OVERVIEW, PROXIES,
-    REFUSALS, SERVICES, TRAFFIC,
+    ANOMALIES, CATALOG_SERVICES, CHECK_CHANGES, CHECKS, CRITICAL_CHECKS, ENTRIES, MESH_PROXIES,
+    OVERVIEW, PROXIES, REFUSALS, SERVICES, TRAFFIC,
 };
 
 /// List endpoints that return only rows from the `default` namespace unless the request specifies a namespace.
-pub(crate) const LISTS: [&str; 11] = [
+pub(crate) const LISTS: [&str; 12] = [
     ANOMALIES,
+    CATALOG_SERVICES,
     CHECK_CHANGES,
     CHECKS,
     CRITICAL_CHECKS,

@@ -46,6 +46,9 @@ pub(crate) const CHECK_CHANGES: &str = "/v1/internal/ui/changes";
 pub(crate) const SERVICE_CHANGES: &str = "/v1/internal/ui/changes?kind=service";
 /// Path prefix for reading the instances and health checks of a service by name.
 pub(crate) const INSTANCES: &str = "/v1/health/service/";
+pub(crate) const CATALOG_SERVICES: &str = "/v1/catalog/services";
+/// Names of the mesh services of Compose projects that have an instance without a scope.
+pub(crate) const UNSCOPED_SERVICES: &str = "/v1/catalog/services?unscoped";
 pub(crate) const SESSIONS: &str = "/v1/session/list";
 pub(crate) const ACL_TOKENS: &str = "/v1/acl/tokens";
 /// Path prefix for reading the routes of a service by name.

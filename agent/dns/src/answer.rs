@@ -107,14 +107,14 @@ impl ResponseBuilder<'_> {
                 let record = || self.record(self.owner.clone(), ttl, address(ip));
                 out.answers.extend(self.matches_query_type(ip).then(record));
             }
-            LookupResult::Projects(projects) if self.qtype == RecordType::TXT => {
-                out.answers.extend(projects.into_iter().map(|project| {
-                    let text = RData::TXT(character_strings(project));
+            LookupResult::Texts(values) if self.qtype == RecordType::TXT => {
+                out.answers.extend(values.into_iter().map(|value| {
+                    let text = RData::TXT(character_strings(value));
                     self.record(self.owner.clone(), Duration::ZERO, text)
                 }));
             }
             LookupResult::Names(names) => self.pointers(&names, &mut out),
-            LookupResult::EmptyNonTerminal | LookupResult::Projects(_) => {}
+            LookupResult::EmptyNonTerminal | LookupResult::Texts(_) => {}
         }
         if out.answers.is_empty() && !foreign {
             out.empty_cause

@@ -14,6 +14,8 @@ use weft_catalog::{CatalogState, InstanceHealth, InstanceHealthRef, ReadTrace, S
 use weft_cluster::distance::{NEAR_CLIENT, nearest_first};
 use weft_proto::duration;
 use weft_proto::service_name::ServiceName;
+use weft_proto::service_scope::{NO_SCOPE, SCOPE_META, ServiceScope};
+use weft_proto::v1;
 use weft_proto::v1::{Check, Node, PreparedQuery, Service};
 
 use super::metrics::EmptyResponseCause;
@@ -35,8 +37,8 @@ pub(crate) enum LookupResult<'a> {
     Address(IpAddr),
     /// Virtual address of a service, and the name of the service, which determines the TTL.
     Virtual(IpAddr, String),
-    /// The projects of a service's instances. `-` represents instances without a project.
-    Projects(BTreeSet<&'a str>),
+    /// The projects or scopes of a service's instances.
+    Texts(BTreeSet<&'a str>),
     /// Names for a reverse lookup.
     Names(Vec<String>),
     /// The name has no records, but it has subdomains with records ("empty non-terminal", RFC 8020).
@@ -121,7 +123,10 @@ pub(crate) fn find<'a>(
             None => LookupResult::NoName(EmptyResponseCause::UnknownNode),
         },
         QueriedName::Service { name, tag, .. } if tag.as_deref() == Some("_projects") => {
-            projects(&read, name, rules)
+            distinct_values(&read, name, rules, project_of)
+        }
+        QueriedName::Service { name, tag, .. } if tag.as_deref() == Some("_scopes") => {
+            distinct_values(&read, name, rules, scope_of)
         }
         QueriedName::Service {
             name, tag, port, ..
@@ -174,18 +179,40 @@ pub(crate) fn find<'a>(
     }
 }
 
-/// Returns the projects of all instances of a service, including unhealthy instances. The proxy of a container or pod
-/// queries them before it routes a name to `default`.
-fn projects<'a>(read: &StateReader<'a>, name: &str, rules: &LookupRules<'_>) -> LookupResult<'a> {
+/// Returns the distinct values of a property over all instances of a service, including unhealthy instances. The proxy
+/// of a container or pod queries these values before it resolves a short name.
+fn distinct_values<'a>(
+    read: &StateReader<'a>,
+    name: &str,
+    rules: &LookupRules<'_>,
+    value_of: fn(&v1::Service) -> &str,
+) -> LookupResult<'a> {
     let services = read.health_rows(name).map(|row| row.service);
-    let projects: BTreeSet<_> = services
+    let values: BTreeSet<_> = services
         .filter(|service| rules.reader.can_read_service(&service.qualified_name()))
-        .map(|service| service.meta.get("weft-project").map_or("-", |name| name))
+        .map(|service| value_of(service))
         .collect();
-    if projects.is_empty() {
+    if values.is_empty() {
         LookupResult::NoName(EmptyResponseCause::UnknownService)
     } else {
-        LookupResult::Projects(projects)
+        LookupResult::Texts(values)
+    }
+}
+
+fn project_of(service: &v1::Service) -> &str {
+    service.meta.get("weft-project").map_or("-", |name| name)
+}
+
+/// Returns the scope of an instance. Only the containers of a project can lack a scope; all other instances serve the
+/// whole cluster.
+fn scope_of(service: &v1::Service) -> &str {
+    let is_of_project = ["weft-container", "weft-project"]
+        .iter()
+        .all(|key| service.meta.contains_key(key));
+    match service.meta.get(SCOPE_META) {
+        Some(scope) => scope,
+        None if is_of_project => NO_SCOPE,
+        None => ServiceScope::Cluster.as_str(),
     }
 }
 

@@ -1,6 +1,6 @@
 //! The container that a service runs in.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -8,6 +8,7 @@ use std::str::FromStr;
 
 use ipnet::IpNet;
 use weft_pod_records::PodService;
+use weft_proto::service_scope::ServiceScope;
 
 use crate::control::{self, invalid_value};
 
@@ -34,6 +35,10 @@ pub struct ContainerPlan {
     pub compose_service: String,
     /// Virtual address of the service, or `None` if not known yet.
     pub virtual_address: Option<Ipv4Addr>,
+    /// The hosts that calls to the container's address may reach.
+    pub scope: Option<ServiceScope>,
+    /// Maps each host address that Docker forwards to a TCP port of the container to that port. Omits public ports.
+    pub published_ports: BTreeMap<SocketAddr, u16>,
     /// The container's own DNS server.
     pub resolver: Option<Ipv4Addr>,
     pub agent_dns: Option<SocketAddr>,
@@ -52,6 +57,7 @@ pub struct FormerAddress {
     /// Key of the service that the address routes to.
     pub service: String,
     pub virtual_address: Option<Ipv4Addr>,
+    pub scope: Option<ServiceScope>,
 }
 
 /// The Compose project or Kubernetes namespace in which unqualified service names are resolved (ADR 64).
@@ -66,6 +72,10 @@ pub struct ProjectPlan {
     pub services: BTreeSet<String>,
     /// If true, other projects may reach this container by its service name.
     pub is_shared: bool,
+    /// The names and scopes of the project's services that have a container on this host, including stopped containers.
+    pub host_services: BTreeMap<String, Option<ServiceScope>>,
+    /// Scope that this host assumes for instances on other hosts that have no scope.
+    pub default_scope: Option<ServiceScope>,
 }
 
 /// Settings of one proxy of a pod. A pod has one proxy per service name, and each proxy accepts connections in the
@@ -143,11 +153,18 @@ impl From<&ContainerPlan> for control::ContainerMessage {
                     address: former.address.to_string(),
                     service: former.service.clone(),
                     virtual_address: text_or_empty(former.virtual_address),
+                    scope: scope_text(former.scope),
                 })
                 .collect(),
             is_stopping: plan.is_stopping,
             is_one_off: plan.is_one_off,
             compose_service: plan.compose_service.clone(),
+            scope: scope_text(plan.scope),
+            published_ports: plan
+                .published_ports
+                .iter()
+                .map(|(outer, port)| (outer.to_string(), u32::from(*port)))
+                .collect(),
             resolver: text_or_empty(plan.resolver),
             virtual_address: text_or_empty(plan.virtual_address),
             agent_dns: text_or_empty(plan.agent_dns),
@@ -157,6 +174,12 @@ impl From<&ContainerPlan> for control::ContainerMessage {
                 namespace: project.namespace,
                 services: project.services.into_iter().collect(),
                 is_shared: project.is_shared,
+                host_services: project
+                    .host_services
+                    .into_iter()
+                    .map(|(name, scope)| (name, scope_text(scope)))
+                    .collect(),
+                default_scope: scope_text(project.default_scope),
             }),
             pod_address: text_or_empty(pod.map(|pod| pod.address)),
             pod_second_address: text_or_empty(pod.and_then(|pod| pod.second_address)),
@@ -196,12 +219,23 @@ impl TryFrom<control::ContainerMessage> for ContainerPlan {
                         address: parsed(&former.address)?,
                         virtual_address: address(&former.virtual_address)?,
                         service: former.service,
+                        scope: scope(&former.scope)?,
                     })
                 })
                 .collect::<io::Result<_>>()?,
             is_stopping: message.is_stopping,
             is_one_off: message.is_one_off,
             compose_service: message.compose_service,
+            scope: scope(&message.scope)?,
+            published_ports: message
+                .published_ports
+                .iter()
+                .map(|(outer, port)| {
+                    let port = u16::try_from(*port)
+                        .map_err(|why| invalid_value("published port", &why))?;
+                    Ok((parsed(outer)?, port))
+                })
+                .collect::<io::Result<_>>()?,
             resolver: address(&message.resolver)?,
             virtual_address: address(&message.virtual_address)?,
             agent_dns: address(&message.agent_dns)?,
@@ -214,14 +248,39 @@ impl TryFrom<control::ContainerMessage> for ContainerPlan {
             helper: message.helper.into(),
             namespace: message.namespace.into(),
             domain: message.domain,
-            project: message.project.map(|project| ProjectPlan {
-                name: project.name,
-                namespace: project.namespace,
-                services: project.services.into_iter().collect(),
-                is_shared: project.is_shared,
-            }),
+            project: message.project.map(ProjectPlan::try_from).transpose()?,
         })
     }
+}
+
+impl TryFrom<control::ProjectMessage> for ProjectPlan {
+    type Error = io::Error;
+
+    fn try_from(message: control::ProjectMessage) -> io::Result<Self> {
+        Ok(Self {
+            name: message.name,
+            namespace: message.namespace,
+            services: message.services.into_iter().collect(),
+            is_shared: message.is_shared,
+            host_services: message
+                .host_services
+                .into_iter()
+                .map(|(name, text)| Ok((name, scope(&text)?)))
+                .collect::<io::Result<_>>()?,
+            default_scope: scope(&message.default_scope)?,
+        })
+    }
+}
+
+fn scope_text(scope: Option<ServiceScope>) -> String {
+    text_or_empty(scope.map(ServiceScope::as_str))
+}
+
+fn scope(text: &str) -> io::Result<Option<ServiceScope>> {
+    let scope = (!text.is_empty()).then(|| text.parse::<ServiceScope>());
+    scope
+        .transpose()
+        .map_err(|why| invalid_value("scope of a container", &why))
 }
 
 fn text_or_empty(address: Option<impl ToString>) -> String {
@@ -256,7 +315,10 @@ mod tests {
                 address: [172, 18, 0, 3].into(),
                 service: "shop/db".to_owned(),
                 virtual_address: None,
+                scope: Some(ServiceScope::Host),
             }],
+            scope: Some(ServiceScope::Cluster),
+            published_ports: [(([0, 0, 0, 0], 8080).into(), 80)].into(),
             is_stopping: true,
             is_one_off: true,
             compose_service: "web".to_owned(),
@@ -268,6 +330,12 @@ mod tests {
                 namespace: "shop".to_owned(),
                 services: ["db".to_owned()].into(),
                 is_shared: true,
+                host_services: [
+                    ("db".to_owned(), Some(ServiceScope::Failover)),
+                    ("web".to_owned(), None),
+                ]
+                .into(),
+                default_scope: Some(ServiceScope::Host),
             }),
             pod: Some(PodPlan {
                 address: [10, 244, 1, 7].into(),

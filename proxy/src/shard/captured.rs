@@ -76,8 +76,8 @@ impl ProxyShard {
         local: AppSocket,
     ) {
         match found {
-            Ok(CallDestination::Container(called)) => {
-                self.call_container(service, &called, to, local).await
+            Ok(CallDestination::Container(called, inner)) => {
+                self.call_container(service, &called, inner, local).await
             }
             Ok(CallDestination::Upstream(service, outbound, call)) => {
                 let call = service.container().map(|_| Rc::new(call));

@@ -1,7 +1,7 @@
 //! Preserves the address, instance and port that a container called (ADR 65).
 //!
-//! Resolves the called address, and decides when a config entry may reroute the call to another instance. Performs no
-//! I/O.
+//! Resolves the called address, and decides when a config entry or the service's scope (ADR 75) may reroute the call to
+//! another instance. Performs no I/O.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -9,6 +9,7 @@ use std::sync::Arc;
 use rustls_pki_types::ServerName;
 use weft_catalog::mesh::server_name::MeshServerName;
 use weft_identity::ca::SpiffeId;
+use weft_proto::service_scope::ServiceScope;
 
 use crate::balance::{BalancingPolicy, Endpoint, EndpointKey};
 use crate::config::{MeshService, RunningConfig, UpstreamBranch, UpstreamTarget};
@@ -19,8 +20,8 @@ use crate::numbered_port::{CALLED_PORT, NumberedPort};
 pub(super) enum CalledAddress {
     /// A running container of the mesh.
     Instance(Arc<MeshService>),
-    /// The container has exited. Contains the virtual address of its service.
-    Service(Ipv4Addr),
+    /// The container has exited. Contains the virtual address and the scope of its service.
+    Service(Ipv4Addr, Option<CallScope>),
 }
 
 impl CalledAddress {
@@ -43,7 +44,74 @@ impl CalledAddress {
         former
             .virtual_address
             .or_else(|| caller.called_address(&former.service))
-            .map(Self::Service)
+            .map(|address| {
+                Self::Service(
+                    address,
+                    CallScope::new(caller, &former.service, former.scope),
+                )
+            })
+    }
+}
+
+/// Resolves a call to a port that Docker publishes on the host. Returns the container and its own address for the port.
+/// Without this lookup, the call would arrive from the host and lack an identity.
+pub(super) fn behind_published_port(
+    config: &RunningConfig,
+    to: SocketAddr,
+    is_host_address: impl Fn(IpAddr) -> bool,
+) -> Option<(Arc<MeshService>, SocketAddr)> {
+    let is_called = |outer: &SocketAddr| {
+        let is_wildcard = outer.ip().is_unspecified() && outer.is_ipv4() == to.is_ipv4();
+        outer.port() == to.port()
+            && (outer.ip() == to.ip() || (is_wildcard && is_host_address(to.ip())))
+    };
+    config.services.iter().find_map(|service| {
+        let plan = &service.container()?.plan;
+        let (_, port) = plan
+            .published_ports
+            .iter()
+            .find(|(outer, _)| is_called(outer))?;
+        let same_family = plan
+            .addresses
+            .iter()
+            .find(|own| own.is_ipv4() == to.is_ipv4());
+        let own = same_family.or(plan.addresses.first())?;
+        Some((service.clone(), SocketAddr::new(*own, *port)))
+    })
+}
+
+/// The scope of the service whose container address was called.
+#[derive(Clone, Debug)]
+pub(super) struct CallScope {
+    scope: ServiceScope,
+    service: String,
+    datacenter: String,
+}
+
+impl CallScope {
+    pub(super) fn new(
+        caller: &MeshService,
+        service: &str,
+        scope: Option<ServiceScope>,
+    ) -> Option<Self> {
+        let SpiffeId::Service { datacenter, .. } = &caller.identity.spiffe else {
+            return None;
+        };
+        Some(Self {
+            scope: scope?,
+            service: service.to_owned(),
+            datacenter: datacenter.clone(),
+        })
+    }
+
+    /// Returns `true` if the scope applies to `target`. Other targets were selected explicitly, by a config entry.
+    fn covers(&self, target: &UpstreamTarget) -> bool {
+        let is_elsewhere = match &target.server_name {
+            ServerName::DnsName(name) => MeshServerName::parse(name.as_ref())
+                .is_some_and(|name| name.is_external || name.place != self.datacenter),
+            _ => false,
+        };
+        !is_elsewhere && target.service.eq_ignore_ascii_case(&self.service)
     }
 }
 
@@ -53,6 +121,7 @@ pub(super) struct ContainerCall {
     pub(super) to: SocketAddr,
     /// Proxy id of the container at the called address, or `None` if the address is a service address.
     pub(super) instance: Option<Arc<str>>,
+    pub(super) scope: Option<CallScope>,
 }
 
 /// Destination for the next attempt of a call.
@@ -65,6 +134,37 @@ pub(super) enum InstanceChoice<'a> {
 }
 
 impl ContainerCall {
+    /// Creates a call to a virtual address, which may reach any instance.
+    pub(super) const fn to_service(to: SocketAddr) -> Self {
+        Self {
+            to,
+            instance: None,
+            scope: None,
+        }
+    }
+
+    /// Returns `true` if the scope of the called service permits this endpoint.
+    pub(super) fn may_reach(&self, target: &UpstreamTarget, endpoint: &Endpoint) -> bool {
+        endpoint.local_proxy_id.is_some() || self.scope_of(target) != Some(ServiceScope::Host)
+    }
+
+    /// Returns `true` if endpoints of `target` on this host are tried before the endpoints on other hosts.
+    pub(super) fn prefers_host(&self, target: &UpstreamTarget) -> bool {
+        matches!(
+            self.scope_of(target),
+            Some(ServiceScope::Host | ServiceScope::Failover)
+        )
+    }
+
+    fn scope_of(&self, target: &UpstreamTarget) -> Option<ServiceScope> {
+        Some(
+            self.scope
+                .as_ref()
+                .filter(|scope| scope.covers(target))?
+                .scope,
+        )
+    }
+
     pub(super) fn choose<'a>(
         &self,
         config: &RunningConfig,
@@ -122,10 +222,18 @@ impl ContainerCall {
         let listed = endpoints
             .iter()
             .find(|endpoint| endpoint.local_proxy_id == self.instance);
-        let has_failover = failover
-            .iter()
-            .any(|next| !next.balancer.endpoints().is_empty());
-        let is_replaceable = container.is_stopping && endpoints.len() > listed.iter().len();
+        let has_other = |target: &UpstreamTarget| {
+            let mut endpoints = target.balancer.endpoints().iter();
+            endpoints
+                .any(|other| other.local_proxy_id != self.instance && self.may_reach(target, other))
+        };
+        let scope = self.scope_of(target);
+        if scope == Some(ServiceScope::Cluster) && has_other(target) {
+            return None;
+        }
+        let has_failover = failover.iter().any(has_other)
+            || (scope == Some(ServiceScope::Failover) && has_other(target));
+        let is_replaceable = container.is_stopping && has_other(target);
         // Use another instance, so that a request does not arrive just as the application exits.
         if is_replaceable && inbound.http.is_some() {
             return None;

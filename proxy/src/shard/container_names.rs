@@ -2,12 +2,14 @@
 //!
 //! Queries in the agent's domain are forwarded to the agent. All other queries are forwarded to the container's
 //! resolver. If the resolver cannot resolve a short name that matches a service, the proxy responds with the service's
-//! virtual address. The `project` module decides which service a name refers to.
+//! virtual address. The `project` module decides which service a name refers to, and `short_name` decides whether the
+//! resolver or the mesh answers.
 //!
 //! Services of the container's project on this host, and services that the container has looked up before, resolve
 //! without the agent.
 
 mod project;
+mod short_name;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -22,7 +24,8 @@ use tokio::net::UdpSocket;
 use tokio::time::timeout;
 use weft_proto::service_name::{ServiceName, key_in};
 
-use self::project::{FoundService, ServiceQuery, is_of_another};
+use self::project::{FoundService, ServiceQuery};
+use self::short_name::ShortName;
 use super::ProxyShard;
 use super::listen::pause;
 use crate::config::{CapturedContainer, ConcurrencyLimit};
@@ -145,27 +148,25 @@ impl ContainerNames {
             &mut resolving,
         )
         .await;
-        // If projects share a network, the resolver also returns the addresses of another project's `db`. Hide such
-        // addresses.
-        let is_hidden = |address| self.is_hidden(container, name, address);
-        let is_known = |resolved: &[u8]| match &addresses(resolved)[..] {
-            // An empty AAAA answer means that the container exists without IPv6. The mesh has no IPv6 address for it
-            // either.
-            [] => {
-                question.query_type() == RecordType::AAAA
-                    && response_code(resolved) == Some(ResponseCode::NoError)
-            }
-            found => !found.iter().copied().all(is_hidden),
+        let short_name = ShortName {
+            caller: &self.id,
+            plan: &container.plan,
+            name,
         };
+        let is_hidden = |address| short_name.is_hidden(&self.shard.context.config(), address);
+        let early_response = early.as_ref().ok().and_then(Option::as_deref);
+        let early_addresses = early_response.map(addresses).unwrap_or_default();
+        // An empty AAAA answer means that the container exists without IPv6. The mesh has no IPv6 address for it either.
+        let lacks_ipv6 = question.query_type() == RecordType::AAAA
+            && early_addresses.is_empty()
+            && early_response.and_then(response_code) == Some(ResponseCode::NoError);
         if is_short
-            && !matches!(&early, Ok(Some(resolved)) if is_known(resolved))
-            && !self.is_compose_name(container, name)
-            && let Ok(found) = self
-                .find(container, &ServiceQuery::of_short_name(name))
+            && !lacks_ipv6
+            && let Some(found) = self
+                .mesh_addresses(container, short_name, &early_addresses)
                 .await
-            && found.virtual_address.is_some()
         {
-            return response(&query, ResponseCode::NoError, found.virtual_address);
+            return response(&query, ResponseCode::NoError, found);
         }
         let resolved = match early {
             Ok(resolved) => resolved,
@@ -200,15 +201,40 @@ impl ContainerNames {
         resolved.to_vec().ok()
     }
 
-    /// Returns `true` if a container in the caller's project has this Compose service name. The container engine then
-    /// decides which networks can resolve the name.
-    fn is_compose_name(&self, container: &CapturedContainer, name: &str) -> bool {
-        let own = container.plan.project.as_ref().map(|project| &project.name);
-        self.shard.context.config().containers().any(|other| {
-            !other.is_one_off
-                && other.compose_service == name
-                && other.project.as_ref().map(|project| &project.name) == own
-        })
+    /// Resolves a short name in the mesh. Returns `None` if the container's resolver decides. `resolved` contains the
+    /// addresses that the resolver has returned so far.
+    async fn mesh_addresses(
+        &self,
+        container: &CapturedContainer,
+        name: ShortName<'_>,
+        resolved: &[IpAddr],
+    ) -> Option<Vec<Ipv4Addr>> {
+        let config = || self.shard.context.config().clone();
+        if name.is_resolved_by_engine(&config(), resolved) {
+            return None;
+        }
+        let query = ServiceQuery::of_short_name(name.name);
+        let found = self.find(container, &query).await.ok()?;
+        let virtual_address = found.virtual_address?;
+        if found.is_fallback && name.has_allowing_container(&config(), resolved) {
+            return None;
+        }
+        let key = key_in(&found.namespace, name.name);
+        let stays_on_host = match name.stays_on_host(&config(), &key) {
+            Some(stays) => stays,
+            None => {
+                let scopes = query.scopes_name(&found.namespace);
+                let scopes = self
+                    .records(container, scopes, RecordType::TXT, &Cell::new(false))
+                    .await;
+                name.excludes_other_hosts(scopes.ok().as_deref())
+            }
+        };
+        if stays_on_host {
+            Some(name.neighbours(&config(), &key)).filter(|addresses| !addresses.is_empty())
+        } else {
+            Some(vec![virtual_address])
+        }
     }
 
     /// Rewrites an answer from the agent, replacing the addresses of containers in other networks with their virtual
@@ -242,18 +268,6 @@ impl ContainerNames {
         } else {
             Some(answer)
         }
-    }
-
-    /// Returns `true` if `address` belongs to a container of another project with the service name `name`.
-    fn is_hidden(&self, container: &CapturedContainer, name: &str, address: IpAddr) -> bool {
-        let config = self.shard.context.config();
-        config.services.iter().any(|local| {
-            local.container().is_some_and(|other| {
-                other.plan.addresses.contains(&address)
-                    && ServiceName::parse(&local.name).name() == name
-                    && is_of_another(container.plan.project.as_ref(), other.plan.project.as_ref())
-            })
-        })
     }
 
     /// Answers a query in the agent's domain. `name` is the query name without the domain suffix. Returns `None` if the
@@ -489,7 +503,11 @@ fn addresses(response: &[u8]) -> Vec<IpAddr> {
 }
 
 /// Builds a DNS response locally. AAAA queries receive no records, because virtual addresses are IPv4.
-fn response(query: &Message, code: ResponseCode, address: Option<Ipv4Addr>) -> Option<Vec<u8>> {
+fn response(
+    query: &Message,
+    code: ResponseCode,
+    addresses: impl IntoIterator<Item = Ipv4Addr>,
+) -> Option<Vec<u8>> {
     let question = query.queries.first()?;
     let mut response = Message::new(query.metadata.id, MessageType::Response, OpCode::Query);
     response.metadata.response_code = code;
@@ -497,7 +515,10 @@ fn response(query: &Message, code: ResponseCode, address: Option<Ipv4Addr>) -> O
     // Go's resolver treats a response without this flag as a referral.
     response.metadata.recursion_available = true;
     response.add_query(question.clone());
-    if let Some(address) = address.filter(|_| question.query_type() == RecordType::A) {
+    for address in addresses
+        .into_iter()
+        .filter(|_| question.query_type() == RecordType::A)
+    {
         response.add_answer(Record::from_rdata(
             question.name().clone(),
             TTL_SECONDS,

@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use super::RefusalCause;
-use super::container_call::{CalledAddress, ContainerCall};
+use super::container_call::{CallScope, CalledAddress, ContainerCall, behind_published_port};
 use super::context::ShardContext;
 use crate::config::{
     CaptureListener, MeshService, OutboundListener, PassthroughGateway, PassthroughRoute,
@@ -38,8 +38,8 @@ const UNKNOWN_NAME: &str = "gateway.unknown_name";
 
 /// Destination of a captured call into the mesh.
 pub(super) enum CallDestination {
-    /// A port of a container on this host. Config entries do not apply.
-    Container(Arc<MeshService>),
+    /// A container on this host, and the address to connect to in that container. Config entries do not apply.
+    Container(Arc<MeshService>, SocketAddr),
     /// An upstream, together with the version of the caller's configuration that contains it.
     Upstream(Arc<MeshService>, Arc<OutboundListener>, ContainerCall),
 }
@@ -77,23 +77,24 @@ impl DestinationResolver {
         to: SocketAddr,
     ) -> Option<Result<CallDestination, RefusalCause>> {
         let called = CalledAddress::of(&self.context.config(), service, to.ip());
+        let mut call = ContainerCall::to_service(to);
         let address = match called {
             Some(CalledAddress::Instance(called)) => {
                 return Some(self.find_instance(service, captured, called, to).await);
             }
-            Some(CalledAddress::Service(address)) => address.into(),
+            Some(CalledAddress::Service(address, scope)) => {
+                call.scope = scope;
+                address.into()
+            }
             None if self.is_in_mesh(service, to) => to.ip(),
-            None => return None,
+            None => {
+                service.container().filter(|_| service.pod().is_none())?;
+                let (called, inner) =
+                    behind_published_port(&self.context.config(), to, is_host_address)?;
+                return Some(self.find_instance(service, captured, called, inner).await);
+            }
         };
-        Some(
-            self.find_upstream(
-                service,
-                captured,
-                address,
-                ContainerCall { to, instance: None },
-            )
-            .await,
-        )
+        Some(self.find_upstream(service, captured, address, call).await)
     }
 
     /// Resolves a call to a container's address. Config entries apply only if the call is to the port of the
@@ -114,7 +115,7 @@ impl DestinationResolver {
                 .as_ref()
                 .is_some_and(|inbound| inbound.is_default_port(to.port()))
         {
-            return Ok(CallDestination::Container(called));
+            return Ok(CallDestination::Container(called, to));
         }
         // A new container's service may not have a virtual address yet, so wait for the agent to assign it.
         let find = || {
@@ -144,6 +145,9 @@ impl DestinationResolver {
             ContainerCall {
                 to,
                 instance: Some(called.id.clone()),
+                scope: called.container().and_then(|container| {
+                    CallScope::new(service, &called.name, container.plan.scope)
+                }),
             },
         )
         .await
@@ -209,6 +213,20 @@ impl DestinationResolver {
             Ok(route)
         }
     }
+}
+
+/// Returns `true` if `address` is assigned to the host on which this process runs. The kernel selects such an address as
+/// the source of a route to the address itself. Connecting a UDP socket sends no packet.
+fn is_host_address(address: IpAddr) -> bool {
+    let any = match address {
+        IpAddr::V4(_) => IpAddr::from([0_u8; 4]),
+        IpAddr::V6(_) => IpAddr::from([0_u8; 16]),
+    };
+    let source = std::net::UdpSocket::bind((any, 0)).and_then(|socket| {
+        socket.connect((address, HTTP_PORT))?;
+        socket.local_addr()
+    });
+    source.is_ok_and(|source| source.ip() == address)
 }
 
 /// Returns the upstream bound to `address` and the port of `called`. An upstream bound to port 0 is the fallback for

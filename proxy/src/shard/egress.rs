@@ -84,12 +84,7 @@ impl ProxyShard {
             let to = SocketAddr::new(address, to.port());
             let found = self
                 .destinations
-                .find_upstream(
-                    &service,
-                    &captured,
-                    address,
-                    ContainerCall { to, instance: None },
-                )
+                .find_upstream(&service, &captured, address, ContainerCall::to_service(to))
                 .await;
             return self.call_in_mesh(&service, found, to, local).await;
         }

@@ -35,8 +35,9 @@ use crate::task::spawn_boxed;
 const HELD_MAX: usize = 1_024;
 /// Time for which a pre-established external connection is kept for a released call.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time to wait for the agent to enable capture for a container that already has a proxy.
-const CAPTURE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time to wait for the agent to enable capture for a container that already has a proxy. On a loaded host, this
+/// can take several seconds.
+const CAPTURE_TIMEOUT: Duration = Duration::from_secs(30);
 const CAPTURE_PAUSE: Duration = Duration::from_millis(10);
 /// Time to wait for notice that a container is stopping. An application may close its port before the proxy learns of
 /// the stop signal.
@@ -190,9 +191,9 @@ impl CallHolder {
             .await
         {
             Some(Err(cause)) => (UNKNOWN_DESTINATION.into(), Err(cause)),
-            Some(Ok(CallDestination::Container(called))) => (
+            Some(Ok(CallDestination::Container(called, inner))) => (
                 called.name.clone(),
-                check_listener(&called, Some(&NumberedPort::from(to).name())).await,
+                check_listener(&called, Some(&NumberedPort::from(inner).name())).await,
             ),
             Some(Ok(CallDestination::Upstream(service, outbound, call))) => (
                 outbound.destination.clone(),
@@ -230,13 +231,15 @@ impl CallHolder {
             return;
         };
         // Wait for the called container's capture rules, which are needed to preserve the caller's source address.
+        let context = &self.shard.context;
         let capturing = async {
-            while !container.namespace.heartbeat().await {
+            while !container.namespace.heartbeat().await
+                && context.config().service(&called.id).is_some()
+            {
                 sleep(CAPTURE_PAUSE).await;
             }
         };
         let _ = timeout(CAPTURE_TIMEOUT, capturing).await;
-        let context = &self.shard.context;
         let has_replica = context
             .config()
             .services
@@ -321,6 +324,7 @@ impl CallHolder {
                     .balancer
                     .endpoints()
                     .iter()
+                    .filter(move |endpoint| call.may_reach(target, endpoint))
                     .map(move |endpoint| (target, endpoint.clone()))
             });
             candidates.extend(all.take(TRIES + 1));

@@ -48,15 +48,29 @@ impl EndpointPicker {
         let mut rng = self.context.rng.borrow_mut();
         let mut cursors = self.cursors.borrow_mut();
         let targets = || branch.targets.iter();
+        let is_untried = |endpoint: &Endpoint| !tried.contains(&endpoint.key());
+        let may_reach =
+            |target, endpoint: &Endpoint| call.is_none_or(|call| call.may_reach(target, endpoint));
         let well = targets().find_map(|target| {
             let cursor = cursors.entry(target.service.clone()).or_default();
-            let picked = target.balancer.pick(cursor, tried, now, hashed, &mut *rng);
-            let endpoint = picked?;
-            Some((target, endpoint.clone()))
+            let balancer = &target.balancer;
+            if call.is_some_and(|call| call.prefers_host(target)) {
+                let is_local =
+                    |endpoint: &Endpoint| endpoint.local_proxy_id.is_some() && is_untried(endpoint);
+                if let Some(local) =
+                    balancer.pick_matching(is_local, cursor, now, hashed, &mut *rng)
+                {
+                    return Some((target, local.clone()));
+                }
+            }
+            let endpoint = balancer.pick(cursor, tried, now, hashed, &mut *rng)?;
+            may_reach(target, endpoint).then(|| (target, endpoint.clone()))
         });
         well.or_else(|| {
             targets().find_map(|target| {
                 let endpoint = target.balancer.last_resort(tried)?;
+                let mut candidates = [endpoint].into_iter().chain(target.balancer.endpoints());
+                let endpoint = candidates.find(|one| is_untried(one) && may_reach(target, one))?;
                 Some((target, endpoint.clone()))
             })
         })

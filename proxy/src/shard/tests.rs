@@ -1,6 +1,6 @@
 //! Tests for connections through the proxies of two nodes that share a CA, using loopback sockets.
 
-mod containers;
+pub(super) mod containers;
 pub(super) mod fixtures;
 mod mesh_gateway;
 mod node;

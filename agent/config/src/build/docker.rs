@@ -30,6 +30,14 @@ impl ConfigBuilder<'_> {
         if let Some(acme) = &acme {
             self.check_acme(acme);
         }
+        let service_scope = raw.service_scope.and_then(|text| {
+            let key = "docker.service_scope";
+            text.parse()
+                .map_err(|why| {
+                    self.problem(ProblemCode::BadValue, key, format!("{key}: {why}"), None)
+                })
+                .ok()
+        });
         if raw.enabled != Some(true) {
             return None;
         }
@@ -44,6 +52,7 @@ impl ConfigBuilder<'_> {
             socket: given(raw.socket).map(|path| path.trim_start_matches("unix://").into()),
             capture_socket: given(raw.capture_socket).map(PathBuf::from),
             namespaces: raw.namespaces.unwrap_or(false),
+            service_scope,
             token: given(raw.token).map(Secret::new),
             acme,
         })

@@ -4,18 +4,21 @@
 //! namespace would gain access to that container's network.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use weft_pod_records::PodService;
+use weft_proto::service_scope::ServiceScope;
 
 /// Instance metadata key that holds [`ContainerProject::name`].
 pub const PROJECT_META: &str = "weft-project";
 /// Instance metadata key that marks a container in the mesh. The container's proxy accepts connections to all of its
 /// ports by number. A container with warning status receives traffic only if no instance is passing.
 pub const CONTAINER_META: &str = "weft-container";
+/// Instance metadata key that lists the host ports at which Docker publishes ports of a container that are not public.
+pub const PUBLISHED_META: &str = "weft-published";
 
 /// Marks a registration that the agent has made for a container.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,6 +55,12 @@ pub struct ContainerNetwork {
     /// The container's name in the engine's DNS within its Compose project. Empty if it has no such name.
     #[serde(default)]
     pub compose_service: String,
+    /// The hosts that calls to the container's address may reach.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scope: Option<ServiceScope>,
+    /// Maps each host address that Docker forwards to a TCP port of the container to that port. Omits public ports.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub published_ports: BTreeMap<SocketAddr, u16>,
     /// The container's project. If `None`, the container resolves names in the `default` namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<ContainerProject>,
@@ -67,6 +76,8 @@ pub struct AddressOwner {
     /// Namespace-qualified key of the service.
     pub service: String,
     pub project: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scope: Option<ServiceScope>,
 }
 
 /// The Compose project or Kubernetes namespace in which unqualified service names are resolved.
@@ -81,6 +92,13 @@ pub struct ContainerProject {
     pub services: BTreeSet<String>,
     /// Whether other projects may call this container by the name of its service.
     pub is_shared: bool,
+    /// The names and scopes of the project's services that have a container on this host, including stopped containers
+    /// and containers without labels.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub host_services: BTreeMap<String, Option<ServiceScope>>,
+    /// Scope that this host assumes for instances on other hosts that have no scope.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub default_scope: Option<ServiceScope>,
 }
 
 /// Details of one proxy of a pod. A pod has a separate proxy for each of its service names.

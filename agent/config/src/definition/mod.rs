@@ -34,7 +34,7 @@ pub use check::{
 };
 pub use container::{
     AddressOwner, CONTAINER_META, ContainerNetwork, ContainerOrigin, ContainerProject,
-    PROJECT_META, PodOrigin,
+    PROJECT_META, PUBLISHED_META, PodOrigin,
 };
 pub use fields::{ObjectReader, UnknownKeys};
 pub use script_check_policy::{RegistrationSource, ScriptCheckPolicy, ScriptsRefused};

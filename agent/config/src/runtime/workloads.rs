@@ -25,6 +25,9 @@ pub struct DockerConfig {
     pub capture_socket: Option<PathBuf>,
     /// Whether each Compose project is a namespace.
     pub namespaces: bool,
+    /// Scope of the Compose services that have no `weft.scope` label. If `None`, calls to a stopped container fail over
+    /// to other hosts, as in earlier releases.
+    pub service_scope: Option<weft_proto::service_scope::ServiceScope>,
     /// ACL token used to register containers and to write the configuration declared in their labels. If `None`, the
     /// token for services in configuration files is used.
     pub token: Option<Secret<String>>,

@@ -126,3 +126,15 @@ fn docker_acme_email_adds_gateway_service() {
         check_error(&docker(keys), expected);
     }
 }
+
+#[test]
+fn docker_service_scope_is_unset_by_default_and_validated() {
+    let docker = |keys: &str| format!("docker {{ enabled = true {keys} }}\n");
+    let scope = |keys| ok(&docker(keys)).docker.unwrap().service_scope;
+    assert_eq!(scope(""), None);
+    assert_eq!(scope(r#"service_scope = "host""#).unwrap().as_str(), "host");
+    check_error(
+        &docker(r#"service_scope = "local""#),
+        r#"docker.service_scope: "local" is not one of host, failover, cluster"#,
+    );
+}

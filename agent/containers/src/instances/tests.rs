@@ -10,6 +10,7 @@ pub(crate) fn container(number: u8, labels: &str, ports: &[(u16, &str)]) -> Cont
         labels: written(labels),
         networks: ["shop".to_owned()].into(),
         network_mode: NetworkMode::Own,
+        is_new: false,
         running: Some(RunningContainer {
             namespace: Some(format!("/run/netns/{number}").into()),
             addresses: vec![[172, 18, 0, number].into()],
@@ -258,4 +259,63 @@ fn registrator_settings_are_applied_or_produce_warning() {
     );
     assert_eq!(udp.service.tags, ["udp"]);
     assert!(planned.warnings[0].contains("CHECK_SCRIPT"));
+}
+
+#[test]
+fn default_scope_applies_to_project_services_without_scope_label() {
+    let of_shop = |number, service: &str, labels: &str| {
+        let labels = format!(
+            "com.docker.compose.project=shop com.docker.compose.service={service} {labels}"
+        );
+        container(number, &labels, &[(80, "")])
+    };
+    let stopped = Container {
+        running: None,
+        ..of_shop(5, "mail", "")
+    };
+    let containers = [
+        of_shop(2, "db", "weft.mesh=true"),
+        of_shop(
+            3,
+            "api",
+            "weft.mesh=true weft.scope=cluster weft.service=orders",
+        ),
+        of_shop(4, "cache", "weft.mesh=true weft.shared=true"),
+        stopped,
+    ];
+    let mut planner = planner().with_default_scope(Some(ServiceScope::Host));
+    planner.inherited = containers
+        .iter()
+        .map(|one| (one.id.clone(), Placement::Default))
+        .collect();
+    let planned = plan(&mut planner, &containers);
+    let instances = Vec::from_iter(planned.iter().map(|one| &one.instances[0]));
+    let scopes = instances
+        .iter()
+        .map(|one| one.service.meta.get(SCOPE_META).map(ToString::to_string));
+    assert_eq!(
+        Vec::from_iter(scopes),
+        [Some("host".to_owned()), Some("cluster".to_owned()), None]
+    );
+    let network = instances[0]
+        .container
+        .as_ref()
+        .unwrap()
+        .network
+        .as_ref()
+        .unwrap();
+    let names = &network.project.as_ref().unwrap().host_services;
+    let names = names
+        .iter()
+        .map(|(name, scope)| format!("{name}={}", scope.map_or("", ServiceScope::as_str)));
+    assert_eq!(
+        Vec::from_iter(names),
+        [
+            "api=cluster",
+            "cache=",
+            "db=host",
+            "mail=host",
+            "orders=cluster"
+        ]
+    );
 }

@@ -146,6 +146,7 @@ impl WatchedHost {
     fn start(host: Arc<FakeHost>, local: LocalState) -> Self {
         let senders = watch::Sender::default();
         let config = WatcherConfig {
+            default_scope: None,
             engine_socket: PathBuf::new(),
             helper_socket: PathBuf::new(),
             token: Box::new(Arc::default),

@@ -97,6 +97,14 @@ const REQUESTS: &[FactRequest] = &[
         scope: CheckScope::Cluster,
     },
     FactRequest {
+        path: crate::paths::UNSCOPED_SERVICES,
+        query: &[(
+            "filter",
+            r#"ServiceKind == "" and "weft-container" in ServiceMeta and "weft-project" in ServiceMeta and "weft-scope" not in ServiceMeta"#,
+        )],
+        scope: CheckScope::Command,
+    },
+    FactRequest {
         path: KEYRING,
         query: &[],
         scope: CheckScope::Command,

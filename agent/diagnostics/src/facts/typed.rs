@@ -154,6 +154,11 @@ impl CheckFacts {
         self.list(&format!("{}{service}", paths::INSTANCES))
     }
 
+    /// Returns the tags of the Compose services that have an instance without a scope, by service key.
+    pub(crate) fn unscoped_services(&self) -> Fact<'_, BTreeMap<String, Vec<String>>> {
+        self.object(paths::UNSCOPED_SERVICES)
+    }
+
     pub(crate) fn sessions(&self) -> Fact<'_, [SessionEntry]> {
         self.list(paths::SESSIONS)
     }

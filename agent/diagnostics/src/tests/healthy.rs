@@ -108,6 +108,7 @@ fn of_agent() -> Vec<(&'static str, Value)> {
             paths::VIEWS,
             json!([{"Kind": "service", "Name": "db", "State": "current", "Refused": ""}]),
         ),
+        (paths::UNSCOPED_SERVICES, json!({})),
         (
             paths::CONTAINERS,
             json!({"Enabled": true, "Containers": [{"Name": "db", "State": "captured", "Problems": []}], "Problems": []}),

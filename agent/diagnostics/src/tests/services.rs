@@ -12,6 +12,12 @@ pub(super) const FAULTS: &[Fault] = &[
         at(facts, paths::CONTAINERS)["Containers"][0]["Problems"] =
             json!(["there is no label weft.alow"]);
     }),
+    (&["containers.scope"], |facts| {
+        *at(facts, paths::UNSCOPED_SERVICES) = json!({"shop/db": []});
+        let instances = ["n1", "n2"].map(|node| json!({"Node": {"Node": node}, "Service": {"Service": "db", "Meta": {"weft-project": "shop"}}}));
+        let path = format!("{}shop/db", paths::INSTANCES);
+        facts.responses.insert(path, Ok(json!(instances).into()));
+    }),
     (&["services.healthy"], |facts| {
         let services = &mut at(facts, paths::OVERVIEW)["Services"];
         services[0]["Critical"] = 2.into();

@@ -5,7 +5,7 @@ use weft_base::counted;
 use weft_catalog::config_entry::form::same_name;
 use weft_catalog::config_entry::{Kind, ParsedConfigEntry};
 use weft_catalog::mesh::registration::LocalSocket;
-use weft_config::definition::CONTAINER_META;
+use weft_config::definition::{CONTAINER_META, PUBLISHED_META};
 
 use super::CallCase;
 use crate::explanation::ExplainStep;
@@ -219,7 +219,15 @@ pub(super) fn answers(case: &CallCase<'_>) -> ExplainStep {
         return ANSWER.skipped("earlier calls have succeeded, but the intention now denies them");
     }
     if traffic.requests == 0 {
-        return ANSWER.unknown(no_success(case));
+        let mut instances = case.destination.instances.iter();
+        return match instances.find_map(|one| one.service.meta.get(PUBLISHED_META)) {
+            Some(ports) => ANSWER.unknown(format!(
+                "{}. A call from another host to the published port {ports} has no identity, so {destination} refuses \
+                 it without a record: call the service by its name, or open the port with the label weft.public",
+                no_success(case)
+            )),
+            None => ANSWER.unknown(no_success(case)),
+        };
     }
     let rate = format!("{caller} calls {destination} {}", traffic.frequency());
     match traffic.failures {

@@ -204,6 +204,7 @@ impl MeshReconciler {
                 address: *address,
                 service: owner.service.clone(),
                 virtual_address: virtual_address(&owner.service),
+                scope: owner.scope,
             });
         plan.captured = Some(ContainerPlan::CAPTURED);
         plan.container = Some(ContainerPlan {
@@ -216,6 +217,8 @@ impl MeshReconciler {
             is_one_off: origin.is_one_off,
             compose_service: network.compose_service.clone(),
             virtual_address: virtual_address(&plan.name),
+            scope: network.scope,
+            published_ports: network.published_ports.clone(),
             resolver: network.resolver,
             agent_dns: self.inputs.config.dns,
             domain: self.inputs.config.domain.clone(),
@@ -224,6 +227,8 @@ impl MeshReconciler {
                 namespace: project.namespace,
                 services: project.services,
                 is_shared: project.is_shared,
+                host_services: project.host_services,
+                default_scope: project.default_scope,
             }),
             pod: network.pod.clone().map(|pod| PodPlan {
                 second_address: pod.second_address,

@@ -100,6 +100,11 @@ impl ServiceQuery {
         self.name(&self.front, namespace)
     }
 
+    /// Returns the name of the TXT records that list the scopes of the service's instances in `namespace`.
+    pub(super) fn scopes_name(&self, namespace: &str) -> String {
+        self.name(&format!("_scopes.{}.service", self.service), namespace)
+    }
+
     fn name(&self, front: &str, namespace: &str) -> String {
         let cluster = &self.cluster;
         match cluster.matches('.').count() {
@@ -139,7 +144,7 @@ pub(super) struct FoundService {
     pub(super) is_fallback: bool,
 }
 
-/// Returns `true` if containers of project `of` must be hidden from `caller` when it looks up their service name.
+/// Returns `true` if `of` is another project than that of `caller`, and does not share its service.
 pub(super) fn is_of_another(caller: Option<&ProjectPlan>, of: Option<&ProjectPlan>) -> bool {
     caller
         .zip(of)
@@ -216,7 +221,7 @@ mod tests {
             name: name.to_owned(),
             namespace: name.to_owned(),
             services: ["stopped".to_owned()].into(),
-            is_shared: false,
+            ..ProjectPlan::default()
         }
     }
 

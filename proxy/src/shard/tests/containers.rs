@@ -1,10 +1,15 @@
 //! Tests for the routing of container calls and for listener queries.
 
+use weft_proto::service_scope::ServiceScope;
+
 use super::*;
 use crate::config::{CapturedContainer, HttpSettings, IDLE_TIMEOUT, UpstreamBranch};
 use crate::plan::{ContainerPlan, FormerAddress};
-use crate::shard::container_call::{CalledAddress, ContainerCall, InstanceChoice, port_at};
+use crate::shard::container_call::{
+    CallScope, CalledAddress, ContainerCall, InstanceChoice, behind_published_port, port_at,
+};
 use crate::shard::destinations::upstream_at;
+use crate::shard::picker::EndpointPicker;
 
 const WHOLE_SERVICE: &str = "db.default.dc1.internal.test.consul";
 
@@ -30,7 +35,7 @@ impl TwoServices {
         }
     }
 
-    /// Builds an upstream target with one endpoint for each proxy id in `healthy`.
+    /// Builds an upstream target with one endpoint for each proxy id in `healthy`. The id `remote` is on another host.
     fn target(
         &self,
         server_name: &'static str,
@@ -40,7 +45,7 @@ impl TwoServices {
         let endpoints = (1..).zip(healthy).map(|(port, id)| Endpoint {
             address: ([127, 0, 0, 1], port).into(),
             weight: 1,
-            local_proxy_id: Some((*id).into()),
+            local_proxy_id: (*id != "remote").then(|| (*id).into()),
             state: Arc::default(),
             behind: None,
             is_plaintext: false,
@@ -71,6 +76,7 @@ impl TwoServices {
         let call = ContainerCall {
             to: address("172.18.0.2:5432"),
             instance: Some(self.db.id.clone()),
+            scope: None,
         };
         let branch = UpstreamBranch {
             targets,
@@ -90,6 +96,115 @@ impl TwoServices {
     }
 }
 
+/// Returns the instances that a call to the address of `db` reaches if every attempt fails.
+async fn scoped_attempts(
+    scope: Option<ServiceScope>,
+    is_running: bool,
+    targets: &[(&'static str, &[&str])],
+) -> String {
+    let services = TwoServices::new(None).await;
+    let context = fixtures::context();
+    context.set_config(Arc::new(RunningConfig {
+        services: vec![in_container(&services.db, plan("172.18.0.2"))],
+        ..RunningConfig::default()
+    }));
+    let call = ContainerCall {
+        to: address("172.18.0.2:5432"),
+        instance: is_running.then(|| services.db.id.clone()),
+        scope: CallScope::new(&services.web, "db", scope),
+    };
+    let targets = targets
+        .iter()
+        .map(|(name, healthy)| services.target(name, healthy, BalancingPolicy::default()));
+    let branch = UpstreamBranch {
+        targets: targets.collect(),
+        ..UpstreamBranch::default()
+    };
+    let picker = EndpointPicker::new(context);
+    let mut tried = Vec::new();
+    let mut reached = Vec::new();
+    while let Some((_, endpoint)) = picker.pick(&branch, Some(&call), &tried, Duration::ZERO, None)
+    {
+        tried.push(endpoint.key());
+        reached.push(endpoint.local_proxy_id.unwrap_or_else(|| "remote".into()));
+    }
+    reached.join(" ")
+}
+
+#[tokio::test]
+async fn scope_decides_whether_call_to_container_address_leaves_host() {
+    use ServiceScope::{Cluster, Failover, Host};
+    for (scope, is_running, healthy, expected) in [
+        (None, false, &["remote"][..], "remote"),
+        (None, true, &["remote"], "db-proxy"),
+        (Some(Host), false, &["remote"], ""),
+        (Some(Host), false, &["remote", "replica"], "replica"),
+        (Some(Host), true, &["remote", "db-proxy"], "db-proxy"),
+        (
+            Some(Failover),
+            false,
+            &["remote", "replica"],
+            "replica remote",
+        ),
+        (
+            Some(Failover),
+            true,
+            &["remote", "db-proxy"],
+            "db-proxy remote",
+        ),
+        (Some(Failover), true, &["remote"], "remote"),
+        (Some(Cluster), true, &["remote"], "remote"),
+        (Some(Cluster), true, &[], "db-proxy"),
+    ] {
+        let reached = scoped_attempts(scope, is_running, &[(WHOLE_SERVICE, healthy)]).await;
+        assert_eq!(reached, expected, "{scope:?} {is_running} {healthy:?}");
+    }
+}
+
+#[tokio::test]
+async fn host_scope_permits_failover_target_of_config_entry() {
+    let targets = [
+        (WHOLE_SERVICE, &[][..]),
+        ("db.default.dc2.internal.test.consul", &["remote"]),
+    ];
+    assert_eq!(
+        scoped_attempts(Some(ServiceScope::Host), false, &targets).await,
+        "remote"
+    );
+}
+
+#[tokio::test]
+async fn published_port_resolves_to_container_only_at_its_host_addresses() {
+    let published = ContainerPlan {
+        published_ports: [
+            (address("0.0.0.0:8080"), 80),
+            (address("172.17.0.1:8443"), 443),
+        ]
+        .into(),
+        ..plan("172.18.0.2")
+    };
+    let config = RunningConfig {
+        services: vec![in_container(&TwoServices::new(None).await.db, published)],
+        ..RunningConfig::default()
+    };
+    let is_host_address =
+        |ip: std::net::IpAddr| ["172.17.0.1", "10.0.0.1", "fd00::1"].contains(&&*ip.to_string());
+    for (called, expected) in [
+        ("10.0.0.1:8080", Some("172.18.0.2:80")),
+        ("172.17.0.1:8443", Some("172.18.0.2:443")),
+        ("10.0.0.1:8443", None),
+        ("10.0.0.2:8080", None),
+        ("[fd00::1]:8080", None),
+    ] {
+        let found = behind_published_port(&config, address(called), is_host_address);
+        assert_eq!(
+            found.map(|(_, inner)| inner),
+            expected.map(address),
+            "{called}"
+        );
+    }
+}
+
 fn address(text: &str) -> SocketAddr {
     text.parse().unwrap()
 }
@@ -102,7 +217,10 @@ fn plan(address: &str) -> ContainerPlan {
     }
 }
 
-pub(super) fn in_container(service: &MeshService, plan: ContainerPlan) -> Arc<MeshService> {
+pub(in crate::shard) fn in_container(
+    service: &MeshService,
+    plan: ContainerPlan,
+) -> Arc<MeshService> {
     let namespace = Arc::new(weft_capture::NetworkNamespace::new(
         plan.helper.clone(),
         plan.namespace.clone(),
@@ -184,6 +302,7 @@ async fn container_address_resolves_only_within_caller_network() {
         address: [172, 18, 0, 9].into(),
         service: "db".to_owned(),
         virtual_address: Some([240, 0, 0, 1].into()),
+        scope: None,
     };
     let db = in_container(
         &services.db,
@@ -209,7 +328,7 @@ async fn container_address_resolves_only_within_caller_network() {
     ));
     assert!(matches!(
         meaning("172.18.0.3", 9),
-        Some(CalledAddress::Service(_))
+        Some(CalledAddress::Service(..))
     ));
     for (caller, last) in [("172.18.0.3", 4), ("172.19.0.3", 2), ("172.19.0.3", 9)] {
         assert!(meaning(caller, last).is_none(), "{caller} {last}");
