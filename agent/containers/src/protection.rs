@@ -203,7 +203,7 @@ impl ContainerProtection {
         bridges: &[BridgeNetwork],
         now: Duration,
     ) {
-        let gate = self.gate(containers, bridges);
+        let gate = self.gate(containers, bridges, now);
         if self
             .gate
             .as_ref()
@@ -226,7 +226,7 @@ impl ContainerProtection {
         self.gate = self.gate_error.is_none().then_some((gate, now));
     }
 
-    fn gate(&self, containers: &[Container], bridges: &[BridgeNetwork]) -> HostGate {
+    fn gate(&self, containers: &[Container], bridges: &[BridgeNetwork], now: Duration) -> HostGate {
         let mut in_mesh = BTreeSet::new();
         let mut admitted = Vec::new();
         for container in containers {
@@ -245,6 +245,11 @@ impl ContainerProtection {
             }));
         }
         admitted.sort();
+        // Image builds use the default network and are never admitted. Delay their DNS queries only while a container
+        // of the mesh is starting in that network.
+        let is_default_starting = containers
+            .iter()
+            .any(|one| one.networks.contains(DEFAULT_NETWORK) && self.is_starting(one, now));
         let networks = bridges.iter().flat_map(|bridge| {
             let hold = match in_mesh.contains(&bridge.name) {
                 false => NetworkHold::CallersWhileRenewed,
@@ -255,11 +260,26 @@ impl ContainerProtection {
                 subnet: *subnet,
                 hold,
                 bridge: bridge.interface.clone(),
+                holds_lookups: hold == NetworkHold::All
+                    || (hold == NetworkHold::MeshCalls && is_default_starting),
             })
         });
         HostGate {
             networks: networks.collect(),
             admitted,
+        }
+    }
+
+    /// Returns `true` if a container requests the mesh, and is about to start or has just started without being captured.
+    fn is_starting(&self, container: &Container, now: Duration) -> bool {
+        let namespace = container
+            .running
+            .as_ref()
+            .and_then(|state| state.namespace.as_ref());
+        match namespace.and_then(|namespace| self.states.get(namespace)) {
+            Some((ProtectionState::Captured(_), _)) => false,
+            Some((_, since)) => now < *since + STARTING_MAX,
+            None => container.is_new && requests_mesh(&container.labels),
         }
     }
 
@@ -330,7 +350,13 @@ mod tests {
         protection
             .states
             .insert("closed".into(), (ProtectionState::Closed, Duration::ZERO));
-        let gate = protection.gate(&containers, &bridges);
+        let holds_lookups = |now| {
+            let networks = protection.gate(&containers, &bridges, now).networks;
+            Vec::from_iter(networks.iter().map(|network| network.holds_lookups))
+        };
+        assert_eq!(holds_lookups(Duration::ZERO), [true, true, false]);
+        assert_eq!(holds_lookups(STARTING_MAX), [true, false, false]);
+        let gate = protection.gate(&containers, &bridges, Duration::ZERO);
         assert_eq!(gate.admitted, ["captured", "outside"].map(PathBuf::from));
         let holds: Vec<_> = gate.networks.iter().map(|network| network.hold).collect();
         assert_eq!(

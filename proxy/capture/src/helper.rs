@@ -6,6 +6,7 @@
 //! The helper never accepts network connections or raw rule text. It can be restarted at any time, because rules and
 //! sockets outlive it.
 
+mod first_lookups;
 mod kernel;
 #[cfg(test)]
 mod tests;
@@ -33,7 +34,7 @@ use crate::private_socket::{listen_privately, remove_socket};
 use crate::protocol::{
     CaptureRules, HeldNetwork, HelperRequest, HelperResponse, HostGate, NetworkHold, SOCKETS_MAX,
 };
-use crate::rules::{self, CallHold};
+use crate::rules::{self, CallHold, RuleVariant};
 
 /// Number of worker threads. Several are needed so that a socket request does not queue behind a slow `nft` run.
 const THREADS: usize = 4;
@@ -56,6 +57,8 @@ struct CaptureHelper<K> {
     file: Option<PathBuf>,
     gate: Mutex<GateState>,
     held_packets: Mutex<VecDeque<LoggedPacket>>,
+    /// Network namespaces of the admitted containers.
+    admitted: Mutex<Vec<PathBuf>>,
     /// The most recently installed probe rules, as `nft` commands. `None` if the node needs no probe rules or no agent
     /// has set them.
     probe_rules: Mutex<Option<String>>,
@@ -82,7 +85,7 @@ pub fn is_privileged() -> bool {
 }
 
 /// Starts serving requests on background threads, and returns once the socket is listening. `log` is called whenever
-/// missing rules are restored, or restoring them starts to fail.
+/// missing rules are restored, or when work in the background fails.
 ///
 /// # Errors
 /// Fails if a required capability or `nft` is missing, or if the socket cannot be opened.
@@ -97,6 +100,7 @@ pub fn serve(config: HelperConfig, log: fn(&str)) -> io::Result<()> {
     let helper = Arc::new(CaptureHelper::new(kernel, config.data_dir));
     if !config.is_for_pods {
         helper.restore_gate()?;
+        first_lookups::watch(helper.clone(), log)?;
         let helper = helper.clone();
         std::thread::Builder::new().spawn(move || {
             loop {
@@ -172,6 +176,7 @@ impl<K: HelperKernel> CaptureHelper<K> {
                 ..GateState::default()
             }),
             held_packets: Mutex::default(),
+            admitted: Mutex::default(),
             probe_rules: Mutex::default(),
         }
     }
@@ -312,12 +317,15 @@ impl<K: HelperKernel> CaptureHelper<K> {
         rules: &CaptureRules,
         hold: CallHold,
     ) -> io::Result<()> {
-        let write = |hold| {
+        let write = |hold, variant| {
             self.kernel
-                .nft(Some(namespace), &rules::captured(rules, hold))
+                .nft(Some(namespace), &rules::captured(rules, hold, variant))
         };
-        write(hold)
-            .or_else(|_| write(CallHold::Never))
+        if rules.pod.is_none() && write(hold, RuleVariant::Full).is_ok() {
+            return Ok(());
+        }
+        write(hold, RuleVariant::Basic)
+            .or_else(|_| write(CallHold::Never, RuleVariant::Basic))
             .or_else(|error| {
                 // Retry without refusing closed ports, because the kernel may lack `nft_socket`.
                 let mut simpler = rules.clone();
@@ -354,6 +362,7 @@ impl<K: HelperKernel> CaptureHelper<K> {
                 self.kernel.resend_packets(namespace, &packets);
             }
         }
+        *self.admitted.lock() = gate.admitted;
         Ok(())
     }
 

@@ -31,8 +31,8 @@ mod waiting_calls;
 
 pub use client::{CaptureClient, HelperGeneration};
 pub use listeners::has_listener;
-pub use namespace::{HEARTBEAT_INTERVAL, HeldCalls, NetworkNamespace};
-pub use packet::HeldPacket;
+pub use namespace::{DatagramSamples, HEARTBEAT_INTERVAL, HeldCalls, NetworkNamespace};
+pub use packet::{DatagramSample, HeldPacket};
 pub use private_socket::listen_privately;
 pub use protocol::{
     CALLERS_PORT, CALLS_PORT, CaptureRules, DNS_PORT, HeldNetwork, HostGate, HostPorts,

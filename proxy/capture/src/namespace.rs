@@ -4,6 +4,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use socket2::{SockRef, Socket};
@@ -12,7 +13,7 @@ use tokio::net::{TcpSocket, TcpStream, UdpSocket};
 use tokio::sync::{Mutex, OnceCell};
 
 use crate::client::CaptureClient;
-use crate::packet::HeldPacket;
+use crate::packet::{DatagramSample, HeldPacket};
 use crate::protocol::{HelperRequest, SOCKETS_MAX, SocketKind};
 use crate::{listeners, packet_log};
 
@@ -21,6 +22,9 @@ use crate::{listeners, packet_log};
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(4);
 /// Number of retries and the delay between them, used while waiting for the helper to restart.
 const HELPER_RESTART_RETRIES: (u32, Duration) = (80, Duration::from_millis(50));
+
+/// Time after which a connection within a container may have been dropped. The handshake normally completes at once.
+const LOCAL_HANDSHAKE_TIME: Duration = Duration::from_millis(50);
 
 /// Handle to a container's network namespace. Sockets opened through it are not redirected to the proxy.
 #[derive(Debug)]
@@ -33,6 +37,8 @@ pub struct NetworkNamespace {
     raw4: OnceCell<Socket>,
     raw6: OnceCell<Socket>,
     diagnostics: OnceCell<Mutex<Socket>>,
+    /// True if the container's own firewall blocked the last connection with swapped addresses.
+    blocks_swapped: AtomicBool,
 }
 
 impl NetworkNamespace {
@@ -45,6 +51,7 @@ impl NetworkNamespace {
             raw4: OnceCell::new(),
             raw6: OnceCell::new(),
             diagnostics: OnceCell::new(),
+            blocks_swapped: AtomicBool::new(false),
         }
     }
 
@@ -75,7 +82,8 @@ impl NetworkNamespace {
     /// Connects to the container's own address `to`, with `caller` as the source address seen by the application.
     /// `caller` must be in the same subnet.
     ///
-    /// With an older helper or older rules, the application sees the container's own address instead.
+    /// With an older helper or older rules, the application sees the container's own address instead. This also applies
+    /// if the container's firewall blocks the connection, which that firewall sees as outbound traffic to the network.
     ///
     /// # Errors
     /// Returns the same errors as [`Self::connect`].
@@ -83,7 +91,28 @@ impl NetworkNamespace {
         if !self.heartbeat().await {
             return self.connect(to).await;
         }
-        self.connect_swapped(caller, to).await
+        if self.blocks_swapped.load(Ordering::Relaxed) && self.probe_firewall(caller, to).await {
+            return self.connect(to).await;
+        }
+        let mut swapped = std::pin::pin!(self.connect_swapped(caller, to));
+        let early = tokio::time::timeout(LOCAL_HANDSHAKE_TIME, &mut swapped).await;
+        // Probe before falling back, because a full accept queue also delays the handshake.
+        if !matches!(early, Ok(Ok(_))) && self.probe_firewall(caller, to).await {
+            return self.connect(to).await;
+        }
+        match early {
+            Ok(result) => result,
+            Err(_) => swapped.await,
+        }
+    }
+
+    /// Returns `true` if the container's firewall drops packets to `to` that are routed towards `caller`, as those of a
+    /// connection with swapped addresses are.
+    async fn probe_firewall(&self, caller: IpAddr, to: SocketAddr) -> bool {
+        let sent = self.send(&HeldPacket::firewall_probe(to), caller).await;
+        let is_blocked = sent.is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied);
+        self.blocks_swapped.store(is_blocked, Ordering::Relaxed);
+        is_blocked
     }
 
     async fn connect_swapped(&self, caller: IpAddr, to: SocketAddr) -> io::Result<TcpStream> {
@@ -134,6 +163,15 @@ impl NetworkNamespace {
         UdpSocket::from_std(self.socket_now(SocketKind::PacketLog)?.into()).map(HeldCalls)
     }
 
+    /// Starts receiving samples of the datagrams that are sent to the container. This call blocks until the helper
+    /// responds.
+    ///
+    /// # Errors
+    /// Fails for the same reasons as [`Self::hold_calls`].
+    pub fn sample_datagrams(&self) -> io::Result<DatagramSamples> {
+        UdpSocket::from_std(self.socket_now(SocketKind::DatagramLog)?.into()).map(DatagramSamples)
+    }
+
     /// Resends a held SYN, so that the connection proceeds to the proxy's listener.
     ///
     /// # Errors
@@ -171,8 +209,8 @@ impl NetworkNamespace {
         sent.is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied)
     }
 
-    async fn send(&self, packet: &HeldPacket, own_address: IpAddr) -> io::Result<()> {
-        packet.send(self.raw_socket(own_address).await?, own_address)
+    async fn send(&self, packet: &HeldPacket, via: IpAddr) -> io::Result<()> {
+        packet.send(self.raw_socket(via).await?, via)
     }
 
     async fn raw_socket(&self, own_address: IpAddr) -> io::Result<&Socket> {
@@ -248,6 +286,22 @@ impl HeldCalls {
             })
             .await?
             .packet)
+    }
+}
+
+/// A stream of the datagrams that are sent to a container's protected ports, limited to one datagram per sender in two
+/// seconds. The samples include datagrams that the rules drop.
+#[derive(Debug)]
+pub struct DatagramSamples(UdpSocket);
+
+impl DatagramSamples {
+    /// Receives the next sample.
+    ///
+    /// # Errors
+    /// Fails on a socket error.
+    pub async fn next(&self) -> io::Result<DatagramSample> {
+        let receive = || packet_log::receive_sample(&SockRef::from(&self.0));
+        self.0.async_io(Interest::READABLE, receive).await
     }
 }
 

@@ -4,8 +4,8 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use etherparse::{
-    Icmpv4Type, Icmpv6Type, IpHeaders, NetSlice, PacketBuilder, PacketBuilderStep, SlicedPacket,
-    TcpHeader, TransportSlice, icmpv4, icmpv6,
+    Icmpv4Type, Icmpv6Type, IpHeaders, LaxNetSlice, LaxSlicedPacket, NetSlice, PacketBuilder,
+    PacketBuilderStep, SlicedPacket, TcpHeader, TransportSlice, icmpv4, icmpv6,
 };
 use socket2::{Domain, Protocol, Socket, Type};
 
@@ -59,6 +59,12 @@ impl HeldPacket {
     pub(crate) fn heartbeat() -> Self {
         let address = SocketAddr::new(Ipv4Addr::LOCALHOST.into(), 0);
         Self::reset(address, address, 0)
+    }
+
+    /// Builds a packet that tests whether a container's firewall passes traffic to the container's own address `to`.
+    /// The packet is a reset from port 0, which no receiver acts on.
+    pub(crate) fn firewall_probe(to: SocketAddr) -> Self {
+        Self::reset(SocketAddr::new(to.ip(), 0), to, 0)
     }
 
     /// Builds the TCP reset that a closed port would send in response to this SYN (RFC 9293 §3.10.7.1).
@@ -141,6 +147,35 @@ impl HeldPacket {
     }
 }
 
+/// The addresses of a UDP datagram that was sent to a container.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DatagramSample {
+    pub from: IpAddr,
+    pub to: SocketAddr,
+}
+
+impl DatagramSample {
+    /// Parses the headers of an IP packet. The payload may be missing.
+    pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
+        let packet = LaxSlicedPacket::from_ip(bytes).ok()?;
+        let TransportSlice::Udp(udp) = packet.transport? else {
+            return None;
+        };
+        let port = udp.destination_port();
+        match packet.net? {
+            LaxNetSlice::Ipv4(ip) => Some(Self {
+                from: ip.header().source().into(),
+                to: (ip.header().destination(), port).into(),
+            }),
+            LaxNetSlice::Ipv6(ip) => Some(Self {
+                from: ip.header().source().into(),
+                to: (ip.header().destination(), port).into(),
+            }),
+            LaxNetSlice::Arp(_) => None,
+        }
+    }
+}
+
 /// Opens a send-only raw socket for complete IP packets.
 pub(crate) fn raw_socket(domain: Domain) -> io::Result<Socket> {
     Socket::new(domain, Type::RAW, Some(Protocol::from(IPPROTO_RAW)))
@@ -186,6 +221,20 @@ pub(crate) mod tests {
                 (tcp.rst, tcp.ack, tcp.acknowledgment_number),
                 (true, true, 0)
             );
+        }
+    }
+
+    #[test]
+    fn sample_is_parsed_from_truncated_datagram() {
+        for (from, to) in [
+            ("172.18.0.2:40000", "172.18.0.3:8125"),
+            ("[fd00::2]:40000", "[fd00::3]:53"),
+        ] {
+            let packet = datagram(from, to);
+            let bytes = packet.to_bytes().unwrap();
+            let sample =
+                DatagramSample::parse(&bytes[..bytes.len() - packet.payload.len()]).unwrap();
+            assert_eq!((sample.from, sample.to), (packet.from.ip(), packet.to));
         }
     }
 

@@ -11,10 +11,14 @@ use rustix::io::Errno;
 use socket2::Socket;
 
 use crate::netlink::{self, NETLINK_NETFILTER, attribute, find_attribute};
-use crate::packet::HeldPacket;
+use crate::packet::{DatagramSample, HeldPacket};
 
-/// The NFLOG group used by weft's rules. Only one socket per network namespace can bind to it.
+/// The NFLOG group for held connections. Only one socket per network namespace can bind to a group.
 pub(crate) const LOG_GROUP: u16 = 30_565;
+/// The NFLOG group for the held DNS queries of a new container.
+pub(crate) const LOOKUP_GROUP: u16 = LOG_GROUP + 1;
+/// The NFLOG group for samples of inbound datagrams.
+pub(crate) const DATAGRAM_GROUP: u16 = LOG_GROUP + 2;
 /// Netlink message type for configuring NFLOG: `NFNL_SUBSYS_ULOG << 8 | NFULNL_MSG_CONFIG`.
 const CONFIGURE: u16 = 0x401;
 const NFULA_CFG_CMD: u16 = 1;
@@ -36,8 +40,8 @@ pub(crate) struct LoggedPacket {
     pub(crate) packet: HeldPacket,
 }
 
-/// Opens a non-blocking socket that receives the packets logged in the current thread's network namespace.
-pub(crate) fn open() -> io::Result<Socket> {
+/// Opens a non-blocking socket that receives the packets logged to `group` in the current thread's network namespace.
+pub(crate) fn open(group: u16) -> io::Result<Socket> {
     let socket = netlink::open(NETLINK_NETFILTER)?;
     // Forcing the buffer size fails inside a user namespace, in which case the default size is used.
     #[cfg(target_os = "linux")]
@@ -49,7 +53,7 @@ pub(crate) fn open() -> io::Result<Socket> {
     .concat();
     let body = [
         &[0, 0][..],
-        &LOG_GROUP.to_be_bytes(),
+        &group.to_be_bytes(),
         &attribute(NFULA_CFG_CMD, &[NFULNL_CFG_CMD_BIND]),
         &attribute(NFULA_CFG_MODE, &mode),
         // Deliver each packet immediately. By default, the kernel batches packets for up to a second.
@@ -71,7 +75,21 @@ pub(crate) fn has_receiver() -> bool {
 }
 
 /// Receives the next logged packet, skipping any that cannot be parsed and resent.
-pub(crate) fn receive(mut socket: &Socket) -> io::Result<LoggedPacket> {
+pub(crate) fn receive(socket: &Socket) -> io::Result<LoggedPacket> {
+    receive_with(socket, parse)
+}
+
+/// Receives the addresses of the next logged packet, which may be truncated.
+pub(crate) fn receive_sample(socket: &Socket) -> io::Result<DatagramSample> {
+    receive_with(socket, |body| {
+        DatagramSample::parse(find_attribute(
+            body.get(FAMILY_HEADER_BYTES..)?,
+            NFULA_PAYLOAD,
+        )?)
+    })
+}
+
+fn receive_with<T>(mut socket: &Socket, parse: impl Fn(&[u8]) -> Option<T>) -> io::Result<T> {
     let mut received = [0; 2 * PACKET_BYTES_MAX as usize];
     loop {
         let length = match socket.read(&mut received) {

@@ -20,6 +20,8 @@ pub(crate) const PROXY_MARK: u32 = 0x7765_6674;
 pub(crate) const RELEASED_MARK: u32 = PROXY_MARK + 1;
 /// Firewall mark on sockets for which the rules swap the source and destination addresses.
 pub(crate) const SWAPPED_MARK: u32 = PROXY_MARK + 2;
+/// Firewall mark on the DNS queries of a new container, which are diverted to loopback and dropped there.
+pub(crate) const HELD_LOOKUP_MARK: u32 = PROXY_MARK + 3;
 /// Maximum number of sockets in a response.
 pub(crate) const SOCKETS_MAX: usize = 8;
 
@@ -87,6 +89,8 @@ pub enum SocketKind {
     Diagnostics,
     /// An NFLOG socket that receives the SYN packets of held connections.
     PacketLog,
+    /// An NFLOG socket that receives samples of the datagrams that are sent to a container.
+    DatagramLog,
 }
 
 impl SocketKind {
@@ -159,6 +163,9 @@ pub struct HeldNetwork {
     /// Name of the bridge interface. Empty if unknown.
     #[serde(default)]
     pub bridge: String,
+    /// If true, the DNS queries of a new container in this network are also delayed until the container is admitted.
+    #[serde(default)]
+    pub holds_lookups: bool,
 }
 
 /// Selects which of a container's connections are delayed until the container is admitted.

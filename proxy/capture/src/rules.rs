@@ -2,19 +2,22 @@
 //!
 //! See nft(8).
 
+mod container_firewall;
+
 use std::fmt::Write as _;
 use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
 
-use crate::packet_log::LOG_GROUP;
+use crate::packet_log::{DATAGRAM_GROUP, LOG_GROUP, LOOKUP_GROUP};
 use crate::protocol::{
-    CALLERS_PORT, CALLS_PORT, CaptureRules, DNS_PORT, HeldNetwork, NetworkHold, PROXY_MARK,
-    PodRules, RELEASED_MARK, SWAPPED_MARK,
+    CALLERS_PORT, CALLS_PORT, CaptureRules, DNS_PORT, HELD_LOOKUP_MARK, HeldNetwork, NetworkHold,
+    PROXY_MARK, PodRules, RELEASED_MARK, SWAPPED_MARK,
 };
 
 const CONTAINER_TABLE: &str = "inet weft_container";
 const SENDERS_TABLE: &str = "inet weft_senders";
+pub(crate) const LOOKUPS_TABLE: &str = "ip weft_lookups";
 pub(crate) const GATE_TABLE: &str = "bridge weft_gate";
 pub(crate) const PROBES_TABLE: &str = "ip weft_probes";
 const PROBES_TABLE_IPV6: &str = "ip6 weft_probes";
@@ -28,6 +31,13 @@ const LEASE: &str = "30s";
 /// How long the rules keep holding new connections after the proxy's last heartbeat. Older proxies send no heartbeats
 /// and would never release a held connection.
 const HEARTBEAT_TIMEOUT: &str = "10s";
+/// How long the rules hold the DNS queries of a new container if the helper exits without removing them.
+const LOOKUPS_LEASE: &str = "12s";
+/// Time after a logged datagram during which further datagrams of the same sender are not logged.
+const SAMPLE_INTERVAL: &str = "2s";
+/// Connections to link-local addresses are not held. Resending them requires an interface, which the packet does not
+/// specify.
+const LINK_LOCAL: &str = "fe80::/10";
 /// Matches the initial SYN of a TCP connection, so that established connections are unaffected.
 const MATCH_SYN: &str = "tcp flags & (syn | ack) == syn";
 
@@ -40,8 +50,17 @@ pub(crate) enum CallHold {
     Never,
 }
 
+/// Selects the optional parts of the capture rules.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RuleVariant {
+    /// Also applies the container's own firewall to redirected connections, and samples inbound datagrams.
+    Full,
+    /// For pods, and for kernels or `nft` versions that reject the full rules.
+    Basic,
+}
+
 /// Builds the rules that redirect a container's outbound connections to the proxy and block direct access to its ports.
-pub(crate) fn captured(rules: &CaptureRules, hold: CallHold) -> String {
+pub(crate) fn captured(rules: &CaptureRules, hold: CallHold, variant: RuleVariant) -> String {
     let redirect = format!("redirect to :{CALLS_PORT}");
     let mut calls = vec![
         format!("meta mark {SWAPPED_MARK} meta nfproto ipv4 dnat ip to ip saddr"),
@@ -64,7 +83,7 @@ pub(crate) fn captured(rules: &CaptureRules, hold: CallHold) -> String {
         "meta mark {PROXY_MARK} udp dport 53 ct original zone set 1"
     )];
     let chains = [
-        held_calls(rules, hold),
+        held_calls(rules, hold, variant),
         chain(
             "own_queries",
             "filter hook output priority -300",
@@ -76,19 +95,20 @@ pub(crate) fn captured(rules: &CaptureRules, hold: CallHold) -> String {
         // Connections tracked before the capture bypass the NAT redirect, so drop their SYNs.
         chain(
             "missed",
-            "filter hook output priority 0",
+            "filter hook output priority -95",
             &captured_calls(rules, "drop"),
         ),
         match &rules.pod {
             Some(pod) => pod_callers(&rules.public_ports, pod),
-            None => callers(open_ports(rules)),
+            None => container_callers(rules, variant),
         },
     ];
     table(CONTAINER_TABLE, &chains.concat())
 }
 
-/// Builds the chain that passes the SYN of each outbound connection to the proxy, before connection tracking sees it.
-fn held_calls(rules: &CaptureRules, hold: CallHold) -> String {
+/// Builds the chains that pass the SYN of each outbound connection to the proxy, before connection tracking confirms the
+/// connection.
+fn held_calls(rules: &CaptureRules, hold: CallHold, variant: RuleVariant) -> String {
     let elements = match hold {
         CallHold::Now => format!("    elements = {{ tcp timeout {HEARTBEAT_TIMEOUT} }}\n"),
         CallHold::AfterHeartbeat => String::new(),
@@ -99,19 +119,24 @@ fn held_calls(rules: &CaptureRules, hold: CallHold) -> String {
         format!(
             "meta mark {RELEASED_MARK} tcp dport 0 update @held {{ meta l4proto timeout {HEARTBEAT_TIMEOUT} }} drop"
         ),
-        "tcp flags & (syn | ack) != syn return".to_owned(),
-        format!("meta mark {{ {RELEASED_MARK}, {SWAPPED_MARK} }} return"),
-        // Do not hold connections to link-local addresses. Resending them requires an interface, which the packet does
-        // not specify.
-        "ip6 daddr fe80::/10 return".to_owned(),
     ];
-    held.extend(captured_calls(
-        rules,
-        &format!("meta l4proto @held log group {LOG_GROUP} drop"),
-    ));
+    let action = format!("meta l4proto @held log group {LOG_GROUP} drop");
+    let around_firewall = match variant {
+        RuleVariant::Full => container_firewall::chains(&action),
+        RuleVariant::Basic => {
+            held.extend([
+                "tcp flags & (syn | ack) != syn return".to_owned(),
+                format!("meta mark {{ {RELEASED_MARK}, {SWAPPED_MARK} }} return"),
+                format!("ip6 daddr {LINK_LOCAL} return"),
+            ]);
+            held.extend(captured_calls(rules, &action));
+            String::new()
+        }
+    };
     format!(
         "  set held {{\n    type inet_proto\n    size 8\n    flags dynamic,timeout\n{elements}  }}\n"
     ) + &chain("held_calls", "filter hook output priority -300", &held)
+        + &around_firewall
 }
 
 /// Builds rules that apply `action` to the SYN of each outbound connection that should go through the proxy.
@@ -171,8 +196,29 @@ fn callers(open: Vec<String>) -> String {
     chain("callers", "filter hook input priority 0", &rules)
 }
 
+/// Builds the input chain of a captured container.
+fn container_callers(rules: &CaptureRules, variant: RuleVariant) -> String {
+    let mut open = open_ports(rules);
+    let mut sets = String::new();
+    if variant == RuleVariant::Full {
+        for (family, kind) in [("ip", "ipv4_addr"), ("ip6", "ipv6_addr")] {
+            // Writing to a string cannot fail.
+            let _ = writeln!(
+                sets,
+                "  set sampled_{family} {{\n    type {kind}\n    size 1024\n    flags dynamic,timeout\n    timeout {SAMPLE_INTERVAL}\n  }}"
+            );
+            open.push(format!(
+                "meta l4proto udp ct direction original {family} saddr != @sampled_{family} \
+                 add @sampled_{family} {{ {family} saddr }} log group {DATAGRAM_GROUP} snaplen 128"
+            ));
+        }
+    }
+    open.push(format!("meta l4proto != tcp meta mark {PROXY_MARK} return"));
+    sets + &callers(open)
+}
+
 fn open_ports(rules: &CaptureRules) -> Vec<String> {
-    let mut open = vec![format!("meta l4proto != tcp meta mark {PROXY_MARK} return")];
+    let mut open = Vec::new();
     let public = rules.public_ports.iter();
     open.extend(public.map(|port| format!("meta l4proto {{ tcp, udp }} th dport {port} return")));
     for host in &rules.host_ports.host {
@@ -245,9 +291,34 @@ fn pod_callers(public_ports: &[u16], pod: &PodRules) -> String {
         + &chain("missed_callers", "filter hook input priority 0", &missed)
 }
 
+/// Builds the rules that pass the DNS queries of a new container to the helper.
+///
+/// A datagram that is dropped in the output hook fails the sender's system call, and resolvers then give up at once. The
+/// rules therefore divert each query to loopback, and drop the query on arrival.
+pub(crate) fn held_lookups() -> String {
+    let divert = format!(
+        "udp dport 53 meta l4proto @lease log group {LOOKUP_GROUP} notrack meta mark set {HELD_LOOKUP_MARK} ip daddr set 127.0.0.1"
+    );
+    let body = [
+        format!(
+            "  set lease {{\n    type inet_proto\n    flags timeout\n    elements = {{ udp timeout {LOOKUPS_LEASE} }}\n  }}\n"
+        ),
+        chain("divert", "route hook output priority -310", &[divert]),
+        chain(
+            "discard",
+            "filter hook prerouting priority -310",
+            &[format!("meta mark {HELD_LOOKUP_MARK} drop")],
+        ),
+    ];
+    // The namespace is new, so the table does not exist. Deleting it first would make `nft` slower.
+    format!("table {LOOKUPS_TABLE} {{\n{}}}\n", body.concat())
+}
+
 /// Builds the commands that delete a container's capture rules.
 pub(crate) fn released() -> String {
-    without_table(CONTAINER_TABLE) + &without_table(SENDERS_TABLE)
+    [CONTAINER_TABLE, SENDERS_TABLE, LOOKUPS_TABLE]
+        .map(without_table)
+        .concat()
 }
 
 /// Builds the rules that identify kubelet probes by rewriting the source address of connections from root on the node
@@ -420,6 +491,7 @@ mod tests {
                 ..CaptureRules::default()
             },
             CallHold::Now,
+            RuleVariant::Basic,
         );
         let at = |text: &str| rules.find(text).unwrap();
         assert!(
@@ -428,6 +500,18 @@ mod tests {
         );
         assert!(at("th dport 80 return") < at("reject"));
         assert!(at("ip daddr 10.0.0.7/32") < at("tcp dport 25 return"));
+    }
+
+    #[test]
+    fn datagrams_are_sampled_unless_their_port_is_public() {
+        let public = CaptureRules {
+            public_ports: vec![53],
+            ..CaptureRules::default()
+        };
+        let rules = captured(&public, CallHold::Now, RuleVariant::Full);
+        let sample = rules.find("add @sampled_ip ").unwrap();
+        assert!(rules.find("th dport 53 return").unwrap() < sample);
+        assert!(sample < rules.find("meta l4proto != tcp meta mark").unwrap());
     }
 
     #[test]
@@ -443,6 +527,7 @@ mod tests {
                 ..CaptureRules::default()
             },
             CallHold::Now,
+            RuleVariant::Basic,
         );
         let of_port: Vec<_> = rules
             .lines()
@@ -463,6 +548,7 @@ mod tests {
                 ..CaptureRules::default()
             },
             CallHold::Now,
+            RuleVariant::Basic,
         );
         let of_probes: Vec<_> = rules
             .lines()
@@ -490,6 +576,7 @@ mod tests {
             subnet: subnet.parse().unwrap(),
             hold,
             bridge: String::new(),
+            holds_lookups: false,
         };
         let rules = gate(
             &[

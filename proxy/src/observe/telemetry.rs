@@ -321,6 +321,11 @@ impl ProxyMetrics {
         self.of(pair).opened += 1;
     }
 
+    /// Records that the source of `pair` uses its destination, without counting a connection.
+    pub fn note_caller(&mut self, pair: &ServicePair) {
+        self.of(pair);
+    }
+
     /// Counts a closed connection. Bytes are counted separately as they are transferred.
     pub fn closed(&mut self, pair: &ServicePair, outcome: &ConnectionOutcome, took: Duration) {
         let counts = self.of(pair);

@@ -17,7 +17,7 @@ use weft_base::platform::{AsFd, OwnedFd, lacks_address};
 use weft_capture::{NetworkNamespace, SocketKind};
 
 use super::listen::{ListenerFailure, ListenerRole, pause};
-use super::{PassedListener, ProxyShard, container_names, held_calls, ports};
+use super::{PassedListener, ProxyShard, container_names, datagrams, held_calls, ports};
 use crate::config::{MeshService, RunningConfig, TcpOrUnixAddress};
 use crate::plan::ContainerPlan;
 
@@ -27,7 +27,7 @@ pub(super) struct ContainerListeners {
     answers_names: bool,
     /// Open sockets by namespace, with the TCP ports that they were opened for.
     open: BTreeMap<PathBuf, (ContainerPorts, Vec<ContainerSocket>)>,
-    /// Tasks that handle held calls, keyed by namespace and proxy id. Their sockets are not passed to the successor
+    /// Tasks that handle held calls and sampled datagrams, keyed by namespace and proxy id. Their sockets are not passed to the successor
     /// during a takeover.
     holders: BTreeMap<(PathBuf, Arc<str>), AbortOnDropHandle<()>>,
 }
@@ -78,11 +78,25 @@ impl ContainerListeners {
             if self.answers_names && service.gateway_ports.is_empty() {
                 let key = (namespace.clone(), service.id.clone());
                 let start = || {
-                    AbortOnDropHandle::new(spawn_local(held_calls::serve(
+                    let id = &service.id;
+                    let calls = held_calls::serve(
                         self.shard.clone(),
-                        service.id.clone(),
+                        id.clone(),
                         container.namespace.clone(),
-                    )))
+                    );
+                    let samples = service.pod().is_none().then(|| {
+                        datagrams::observe(
+                            self.shard.clone(),
+                            id.clone(),
+                            container.namespace.clone(),
+                        )
+                    });
+                    AbortOnDropHandle::new(spawn_local(async move {
+                        match samples {
+                            Some(samples) => _ = tokio::join!(calls, samples),
+                            None => calls.await,
+                        }
+                    }))
                 };
                 let holder = holders.remove(&key).unwrap_or_else(start);
                 self.holders.insert(key, holder);

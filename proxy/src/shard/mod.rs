@@ -13,6 +13,7 @@ mod container_call;
 mod container_listeners;
 mod container_names;
 mod context;
+mod datagrams;
 mod destinations;
 mod egress;
 mod gateway;

@@ -15,7 +15,7 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use socket2::{Domain, Socket, Type};
 
 use crate::packet::{HeldPacket, raw_socket};
-use crate::packet_log::{self, LoggedPacket};
+use crate::packet_log::{self, DATAGRAM_GROUP, LOG_GROUP, LoggedPacket};
 use crate::protocol::{
     DNS_PORT, NamespaceAddresses, PROXY_MARK, RELEASED_MARK, SWAPPED_MARK, SocketKind,
 };
@@ -192,12 +192,30 @@ impl LinuxKernel {
         Ok(Self {
             namespace_dirs,
             own_namespace: (own.dev(), own.ino()),
-            gate_log: has_gate.then(packet_log::open).and_then(Result::ok),
+            gate_log: has_gate
+                .then(|| packet_log::open(LOG_GROUP))
+                .and_then(Result::ok),
         })
     }
 
+    /// Lists the files in the namespace directories. A namespace is mounted on its file shortly after the file is created.
+    pub(super) fn namespace_files(&self) -> BTreeSet<PathBuf> {
+        let dirs = self
+            .namespace_dirs
+            .iter()
+            .filter_map(|dir| dir.canonicalize().ok());
+        let entries = dirs.filter_map(|dir| std::fs::read_dir(dir).ok()).flatten();
+        entries.flatten().map(|entry| entry.path()).collect()
+    }
+
+    /// Returns `true` if a namespace other than the host's is mounted at `path`.
+    pub(super) fn is_container_namespace(&self, path: &Path) -> bool {
+        let (device, inode) = self.own_namespace;
+        std::fs::metadata(path).is_ok_and(|found| found.dev() == device && found.ino() != inode)
+    }
+
     /// Runs `work` on a thread in a container's network namespace.
-    fn inside<T: Send>(
+    pub(super) fn inside<T: Send>(
         &self,
         namespace: &Path,
         work: impl FnOnce() -> io::Result<T> + Send,
@@ -247,7 +265,7 @@ impl LinuxKernel {
 
 /// Extracts the local non-loopback IPv4 addresses from `fib_trie`, where each local address is followed by a `/32 host
 /// LOCAL` line.
-fn own_addresses(routes: &str) -> Vec<Ipv4Addr> {
+pub(super) fn own_addresses(routes: &str) -> Vec<Ipv4Addr> {
     let pairs = routes.lines().zip(routes.lines().skip(1));
     let own = pairs
         .filter(|(_, kind)| kind.trim() == "/32 host LOCAL")
@@ -280,7 +298,8 @@ fn marked_socket(kind: SocketKind) -> io::Result<OwnedFd> {
         SocketKind::Raw4 => (raw_socket(Domain::IPV4)?, RELEASED_MARK),
         SocketKind::Raw6 => (raw_socket(Domain::IPV6)?, RELEASED_MARK),
         SocketKind::Diagnostics => (netlink::open(netlink::NETLINK_SOCK_DIAG)?, 0),
-        SocketKind::PacketLog => (packet_log::open()?, 0),
+        SocketKind::PacketLog => (packet_log::open(LOG_GROUP)?, 0),
+        SocketKind::DatagramLog => (packet_log::open(DATAGRAM_GROUP)?, 0),
     };
     socket.set_mark(mark)?;
     socket.set_nonblocking(true)?;
@@ -288,7 +307,7 @@ fn marked_socket(kind: SocketKind) -> io::Result<OwnedFd> {
 }
 
 /// Resends the UDP datagrams, plus one SYN marked with `tcp_mark` for each TCP connection that is still pending.
-fn send_packets(packets: &[HeldPacket], tcp_mark: u32) -> io::Result<()> {
+pub(super) fn send_packets(packets: &[HeldPacket], tcp_mark: u32) -> io::Result<()> {
     let mut waiting = waiting_calls::syn_sent_connections();
     for packet in packets
         .iter()
@@ -313,7 +332,7 @@ fn has_proxy() -> io::Result<bool> {
 }
 
 /// Runs `nft` in this thread's network namespace. Returns an `Interrupted` error if `nft` crashes.
-fn nft(commands: &str) -> io::Result<()> {
+pub(super) fn nft(commands: &str) -> io::Result<()> {
     let mut command = Command::new("nft");
     command
         .env_clear()

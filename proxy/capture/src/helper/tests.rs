@@ -120,6 +120,7 @@ fn gate(admitted: &[&str]) -> HostGate {
             subnet: SUBNET.parse().unwrap(),
             hold: NetworkHold::All,
             bridge: "br-shop".to_owned(),
+            holds_lookups: true,
         }],
         admitted: admitted.iter().map(PathBuf::from).collect(),
     }
