@@ -12,13 +12,14 @@ use weft_proto::clock::{Clock as _, SystemClock};
 use weft_proto::service_name::WILDCARD;
 
 use super::ContainersResponse;
+use super::compose_config::{self, DeclaredServices};
 use super::override_file::{ComposeProject, ObservedCall};
 use crate::child::ForwardedSignals;
 use crate::client::{AgentHttpClient, ClientArgs, decode};
 use crate::failure::{CliExit, CliFailure, CliResult};
 use crate::output::note;
 use crate::progress::TimedProgress;
-use crate::{observation, output};
+use crate::{object_file, observation, output};
 
 const READ_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -28,6 +29,10 @@ pub(super) struct ContainerLabelsArgs {
     project: String,
     /// Compose services to include even if they are not running, such as jobs
     services: Vec<String>,
+    /// Output of `docker compose --profile '*' config --format json`, or - for standard input. Adds all services that are not running, with their
+    /// published ports and the calls that their settings suggest
+    #[arg(long, value_name = "FILE")]
+    compose_config: Option<String>,
     /// How long to observe traffic; press Ctrl-C to stop earlier. Calls made before the command started are included
     #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = weft_proto::duration::parse)]
     duration: Duration,
@@ -46,6 +51,13 @@ struct ContainerCallsResponse {
 }
 
 pub(super) async fn print(client: AgentHttpClient, args: &ContainerLabelsArgs) -> CliResult {
+    let declared = match &args.compose_config {
+        Some(file) => {
+            let source = object_file::source(file, CliExit::Usage)?;
+            compose_config::parse(&source.text, &source.name, &args.project)?
+        }
+        None => DeclaredServices::new(),
+    };
     let report: ContainersResponse = decode(&super::read_report(&client).await?)?;
     super::require_enabled(&report, &client)?;
     let Some(containers) = report.projects else {
@@ -55,7 +67,7 @@ pub(super) async fn print(client: AgentHttpClient, args: &ContainerLabelsArgs) -
         )
         .hint("this command requires an agent of this version on a Docker host"));
     };
-    let project = ComposeProject::new(&args.project, containers, &args.services)?;
+    let project = ComposeProject::new(&args.project, containers, &args.services, declared)?;
     let file = if args.audit || !project.is_in_mesh() {
         note!(
             "note: start {} with this file, send it typical traffic, and run this command again",
@@ -91,7 +103,7 @@ async fn watch(
     loop {
         let seen = observation::read(client, "/v1/internal/ui/calls", &[]).await?;
         for call in decode::<ContainerCallsResponse>(&seen)?.calls {
-            if project.has_key(&call.destination) {
+            if project.label_name(&call.destination).is_some() {
                 calls.insert((call.source.clone(), call.destination.clone()), call);
             }
         }

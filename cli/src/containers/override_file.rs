@@ -9,6 +9,7 @@ use serde_json::Value;
 use weft_catalog::intention::CallingService;
 use weft_proto::service_name::ServiceName;
 
+use super::compose_config::DeclaredServices;
 use crate::failure::{CliExit, CliFailure, CliResult};
 
 const MESH: &str = "weft.mesh";
@@ -28,13 +29,20 @@ pub(super) struct ComposeContainer {
     in_mesh: bool,
     labels: BTreeMap<String, String>,
     published_ports: BTreeSet<u16>,
-    #[serde(rename = "UDPPorts")]
-    udp_ports: BTreeSet<u16>,
     /// Docker network mode. Empty if the container has its own network namespace.
     network_mode: String,
 }
 
 impl ComposeContainer {
+    /// Returns the name of the container's service in `weft.allow`.
+    fn name_in_labels(&self) -> String {
+        let name = self
+            .labels
+            .get("weft.service")
+            .unwrap_or(&self.compose_service);
+        name.replace('.', "-").to_ascii_lowercase()
+    }
+
     pub(super) fn is_audited(&self) -> bool {
         self.has_label(AUDIT, "true")
     }
@@ -72,16 +80,19 @@ pub(super) struct ObservedCall {
 /// The services of a Compose project, keyed by Compose service name.
 pub(super) struct ComposeProject {
     running: BTreeMap<String, ComposeContainer>,
-    stopped: BTreeSet<String>,
+    /// The containers that the other services would have. Without `declared`, only their names are known.
+    stopped: BTreeMap<String, ComposeContainer>,
+    declared: DeclaredServices,
 }
 
 impl ComposeProject {
     /// Builds the project `name` from `containers`, which may belong to any project. `services` lists additional
-    /// services to include even if they are not running.
+    /// services to include even if they are not running, as does `declared`.
     pub(super) fn new(
         name: &str,
         containers: Vec<ComposeContainer>,
         services: &[String],
+        declared: DeclaredServices,
     ) -> Result<Self, CliFailure> {
         let projects: BTreeSet<_> = containers.iter().map(|one| &one.project).collect();
         if !projects.iter().any(|project| *project == name) {
@@ -108,12 +119,25 @@ impl ComposeProject {
             .into_iter()
             .map(|one| (one.compose_service.clone(), one))
             .collect();
-        let stopped = services
-            .iter()
+        let stopped = services.iter().chain(declared.keys());
+        let stopped = stopped
             .filter(|name| !running.contains_key(*name))
-            .cloned()
-            .collect();
-        let project = Self { running, stopped };
+            .map(|name| {
+                let service = declared.get(name).cloned().unwrap_or_default();
+                let container = ComposeContainer {
+                    compose_service: name.clone(),
+                    labels: service.weft_labels(),
+                    published_ports: service.published_ports(),
+                    network_mode: service.network_mode().to_owned(),
+                    ..ComposeContainer::default()
+                };
+                (name.clone(), container)
+            });
+        let project = Self {
+            stopped: stopped.collect(),
+            running,
+            declared,
+        };
         if project.members().next().is_none() {
             let text = format!(
                 "no container of {name} can join the mesh: each has a network_mode or weft.mesh=false"
@@ -138,7 +162,7 @@ impl ComposeProject {
         self.members().any(ComposeContainer::is_audited)
     }
 
-    pub(super) fn has_key(&self, key: &str) -> bool {
+    fn has_key(&self, key: &str) -> bool {
         self.members().any(|one| one.service == key)
     }
 
@@ -157,27 +181,69 @@ impl ComposeProject {
     /// Builds an override file that adds the services to the mesh in audit mode. Services that are already in the mesh
     /// remain enforced, unless `audits_all` is true.
     pub(super) fn audit_file(&self, audits_all: bool) -> OverrideFile {
+        let is_new = !self.members().any(|one| one.in_mesh);
         let mut file = self.file(true, |container, service| {
-            if audits_all || !container.in_mesh {
+            // A stopped service of a project in the mesh may have labels that are not known here.
+            let joins = if self.is_running(container) {
+                !container.in_mesh
+            } else {
+                is_new
+            };
+            if audits_all || joins {
                 service.set(AUDIT, "true");
             }
         });
-        if self.stopped.is_empty() {
-            file.notes.push("A service that does not run now, such as a job, is missing here: name it after the project.".to_owned());
+        if self.declared.is_empty() {
+            file.notes.push("Without -compose-config, the settings of services that are not running, such as jobs, are unknown.".to_owned());
         }
         file
+    }
+
+    fn is_running(&self, container: &ComposeContainer) -> bool {
+        self.running.contains_key(&container.compose_service)
+    }
+
+    /// Returns the callers of `called` that the Compose file suggests, if either service is not running and the calls
+    /// may therefore not have been observed.
+    fn declared_callers(&self, called: &ComposeContainer) -> Vec<String> {
+        let name = &called.compose_service;
+        let Some(declared) = self.declared.get(name) else {
+            return Vec::new();
+        };
+        let running = self.running.values().filter(|_| !self.is_running(called));
+        let callers = running.chain(self.stopped.values()).filter(|caller| {
+            let settings = self.declared.get(&caller.compose_service);
+            caller.exclusion().is_none()
+                && caller.compose_service != *name
+                && settings.is_some_and(|settings| settings.refers_to(name, declared))
+        });
+        callers.map(ComposeContainer::name_in_labels).collect()
     }
 
     /// Builds an override file that allows the observed callers and disables audit mode.
     pub(super) fn enforcing_file(&self, calls: &[ObservedCall]) -> OverrideFile {
         self.file(false, |container, service| {
-            let is_audited = container.is_audited();
+            let is_running = self.is_running(container);
+            let is_audited = container.is_audited() || (!is_running && self.is_audited());
             let labels_decide = is_audited || container.labels.contains_key(ALLOW);
+            let is_called = |call: &&ObservedCall| {
+                if is_running {
+                    call.destination == container.service
+                } else {
+                    self.label_name(&call.destination) == Some(&container.name_in_labels())
+                }
+            };
             let mut callers = Vec::new();
-            for call in calls
-                .iter()
-                .filter(|call| call.destination == container.service)
-            {
+            if is_audited || !is_running {
+                callers = self.declared_callers(container);
+            }
+            if !callers.is_empty() {
+                service.notes.push(format!(
+                    "Allowed because of the Compose file: {}.",
+                    with_commas(&callers)
+                ));
+            }
+            for call in calls.iter().filter(is_called) {
                 let source = &call.source;
                 if labels_decide && call.allowed {
                     // The call is already allowed by the label, a route or an operator.
@@ -200,27 +266,27 @@ impl ComposeProject {
                         .push(format!("The caller {source} is not in this file."));
                 }
             }
-            service.extend(ALLOW, callers);
-            if is_audited {
+            // An empty label would replace a label of a stopped service that is not known here.
+            if is_running
+                || !callers.is_empty()
+                || self.declared.contains_key(&container.compose_service)
+            {
+                service.extend(ALLOW, callers);
+            }
+            if container.is_audited() {
                 // Set the label to `false` explicitly, because the project's own Compose file may enable it.
                 service.set(AUDIT, "false");
-            }
-            if !container.udp_ports.is_empty() {
-                let ports = with_commas(&container.udp_ports);
-                service.notes.push(format!(
-                    "Calls by UDP (port {ports}) are not seen: add their callers to weft.allow."
-                ));
             }
         })
     }
 
     /// Returns the name to use in labels for the service `key`, or `None` if the service is not part of this project.
-    fn label_name<'k>(&self, key: &'k str) -> Option<&'k str> {
+    pub(super) fn label_name<'k>(&self, key: &'k str) -> Option<&'k str> {
         let service = ServiceName::parse(key);
         let is_stopped = self
             .stopped
-            .iter()
-            .any(|name| name.replace('.', "-").eq_ignore_ascii_case(service.name()))
+            .values()
+            .any(|one| one.name_in_labels().eq_ignore_ascii_case(service.name()))
             && self
                 .members()
                 .any(|one| ServiceName::parse(&one.service).is_in(service.namespace()));
@@ -236,13 +302,7 @@ impl ComposeProject {
             audit,
             ..OverrideFile::default()
         };
-        for name in &self.stopped {
-            file.services
-                .entry(name.clone())
-                .or_default()
-                .set(MESH, "true");
-        }
-        for (name, container) in &self.running {
+        for (name, container) in self.running.iter().chain(&self.stopped) {
             if let Some(why) = container.exclusion() {
                 file.notes.push(format!("{name} {why}."));
                 continue;
@@ -343,6 +403,10 @@ mod tests {
     /// Builds the test project from a map of container name to fields. The project also includes the stopped job
     /// `migrate`.
     fn shop(containers: &Value) -> ComposeProject {
+        declared_shop(containers, DeclaredServices::new())
+    }
+
+    fn declared_shop(containers: &Value, declared: DeclaredServices) -> ComposeProject {
         let containers = containers
             .as_object()
             .unwrap()
@@ -357,6 +421,7 @@ mod tests {
             "shop",
             containers.collect(),
             &["migrate".to_owned(), "db".to_owned()],
+            declared,
         )
         .unwrap()
     }
@@ -371,6 +436,7 @@ mod tests {
         assert!(!project.is_in_mesh());
         let expected = r#"# Audit mode: every service of the mesh may call those with weft.audit.
 # plex has no network of its own, so it reaches only published ports.
+# Without -compose-config, the settings of services that are not running, such as jobs, are unknown.
 services:
   "db":
     labels:
@@ -392,11 +458,39 @@ services:
     }
 
     #[test]
+    fn services_in_profiles_keep_their_ports_and_declared_calls() {
+        let declared = json!({
+            "db": {},
+            "web": {"environment": {"SMTP": "mailhog:1025"}, "depends_on": {"db": {}}},
+            "mailhog": {"ports": [{"target": 8025}]},
+            "cli": {"depends_on": {"db": {}}},
+            "monitor": {"network_mode": "host", "depends_on": {"db": {}}},
+        });
+        let project = |labels: Value| {
+            let running = json!({"InMesh": !labels.is_null(), "Labels": labels.as_object().cloned().unwrap_or_default()});
+            declared_shop(
+                &json!({"db": running, "web": running}),
+                DeclaredServices::deserialize(&declared).unwrap(),
+            )
+        };
+        let audit = project(Value::Null).audit_file(false);
+        assert_eq!(audit.services["mailhog"].labels[AUDIT], "true");
+        let file = project(json!({AUDIT: "true"})).enforcing_file(&[]);
+        // Both `web` and `db` are running, so only an observed call would allow `web`.
+        assert_eq!(file.services["db"].labels[ALLOW], "cli");
+        assert_eq!(file.services["mailhog"].labels[ALLOW], "web");
+        assert_eq!(file.services["mailhog"].labels[PUBLIC], "8025");
+        assert_eq!(file.services["cli"].labels[ALLOW], "");
+        assert!(!file.services.contains_key("monitor"));
+        assert!(!file.services["migrate"].labels.contains_key(ALLOW));
+    }
+
+    #[test]
     fn observed_caller_is_allowed_unless_denied_by_enforced_label() {
         let audited = json!({AUDIT: "true"});
         for (labels, source, allowed, expected, note) in [
-            (&audited, "shop/web-app", false, "web-app", "UDP (port 53)"),
-            (&audited, "shop/migrate", false, "migrate", "UDP"),
+            (&audited, "shop/web-app", false, "web-app", ""),
+            (&audited, "shop/migrate", false, "migrate", ""),
             (
                 &audited,
                 "test/migrate",
@@ -411,10 +505,10 @@ services:
                 "default/web-app",
                 "not in this file",
             ),
-            (&audited, "edge", true, "", "UDP"),
+            (&audited, "edge", true, "", ""),
             (&audited, "web.away.peer", false, "", "cannot name"),
             (&audited, "hidden", false, "", "cannot name"),
-            (&json!({}), "shop/web-app", true, "web-app", "UDP"),
+            (&json!({}), "shop/web-app", true, "web-app", ""),
             (
                 &json!({ALLOW: "a"}),
                 "shop/web-app",
@@ -427,10 +521,10 @@ services:
                 "shop/db",
                 false,
                 "a,db",
-                "UDP",
+                "",
             ),
         ] {
-            let project = shop(&json!({"db": {"Labels": labels, "UDPPorts": [53]}, "web.app": {}}));
+            let project = shop(&json!({"db": {"Labels": labels}, "web.app": {}}));
             let call = ObservedCall {
                 source: source.to_owned(),
                 destination: "shop/db".to_owned(),
@@ -438,7 +532,11 @@ services:
             };
             let file = project.enforcing_file(&[call]);
             assert_eq!(file.services["db"].labels[ALLOW], expected, "{source}");
-            assert!(file.services["db"].notes[0].contains(note), "{source}");
+            let notes = file.services["db"].notes.concat();
+            assert!(
+                notes.contains(note) && notes.is_empty() == note.is_empty(),
+                "{source}: {notes}"
+            );
             assert_eq!(file.services["web.app"].labels[ALLOW], "");
             assert!(!file.yaml().contains("weft.audit=true"));
         }
