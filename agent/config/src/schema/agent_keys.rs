@@ -76,6 +76,7 @@ pub(crate) const TOP: &[SchemaKey] = &[
             key("acme_directory", Text),
             key("acme_email", Text),
             key("capture_socket", Text),
+            key("service_scope", Text),
             key("enabled", Bool),
             key("namespaces", Bool),
             key("socket", Text),
