@@ -98,7 +98,8 @@ fn scopes(facts: &CheckFacts) -> CheckResult {
     // The list is not truncated, because the operator has to decide on a scope for every project.
     let problems = projects.into_iter().map(|(name, project)| {
         CheckProblem::new(format!(
-            "the project {name} runs on {} hosts, and on {} the names {} can reach the containers of another host",
+            "the project {name} runs on {} hosts, and on {} the names {} can reach \
+             the containers of another host",
             project.all_hosts.len(),
             Vec::from_iter(project.hosts).join(", "),
             Vec::from_iter(project.services).join(", "),

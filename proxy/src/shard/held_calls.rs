@@ -37,7 +37,7 @@ const HELD_MAX: usize = 1_024;
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time to wait for the agent to enable capture for a container that already has a proxy. On a loaded host, this
 /// can take several seconds.
-const CAPTURE_TIMEOUT: Duration = Duration::from_secs(30);
+const CAPTURE_TIMEOUT: Duration = Duration::from_secs(10);
 const CAPTURE_PAUSE: Duration = Duration::from_millis(10);
 /// Time to wait for notice that a container is stopping. An application may close its port before the proxy learns of
 /// the stop signal.

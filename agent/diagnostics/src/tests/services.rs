@@ -14,7 +14,9 @@ pub(super) const FAULTS: &[Fault] = &[
     }),
     (&["containers.scope"], |facts| {
         *at(facts, paths::UNSCOPED_SERVICES) = json!({"shop/db": []});
-        let instances = ["n1", "n2"].map(|node| json!({"Node": {"Node": node}, "Service": {"Service": "db", "Meta": {"weft-project": "shop"}}}));
+        let service = json!({"Service": "db", "Meta": {"weft-project": "shop"}});
+        let instances =
+            ["n1", "n2"].map(|node| json!({"Node": {"Node": node}, "Service": service}));
         let path = format!("{}shop/db", paths::INSTANCES);
         facts.responses.insert(path, Ok(json!(instances).into()));
     }),

@@ -222,8 +222,9 @@ pub(super) fn answers(case: &CallCase<'_>) -> ExplainStep {
         let mut instances = case.destination.instances.iter();
         return match instances.find_map(|one| one.service.meta.get(PUBLISHED_META)) {
             Some(ports) => ANSWER.unknown(format!(
-                "{}. A call from another host to the published port {ports} has no identity, so {destination} refuses \
-                 it without a record: call the service by its name, or open the port with the label weft.public",
+                "{}. A call from another host to the published port {ports} has no identity, \
+                 so {destination} refuses the call without a record: call the service by its \
+                 name, or open the port with the label weft.public",
                 no_success(case)
             )),
             None => ANSWER.unknown(no_success(case)),
