@@ -1,8 +1,9 @@
 """Checks that weft's labels change nothing in a Compose application except for the calls they deny. Needs root.
 
-    DOCKER_BIN=$(tools/setup-docker.sh) python3 -B -m tests.python.compose WEFT [NAME | FILE.yml]...
+    DOCKER_BIN=$(tools/setup-docker.sh) python3 -B -m tests.python.compose WEFT [NAME | FILE.yml | FOLDER]...
 
-NAME is a file in files/ without its extension, or a function in scenarios.py. The default is all of them. Each
+NAME is an entry of files/ without its extension, a function in scenarios.py, or two_hosts. The default is all of
+them. A folder contains several projects, in files that are named ORDER-PROJECT.yml. Each
 file is tested without weft, then with the labels in FILE.labels.yml, and again after weft is removed. If WEFT is
 `-`, a file runs twice without labels, which shows whether its results are reproducible. Set WEFT_COMPOSE_LOGS to
 a directory to keep the logs, results and differences.
@@ -25,19 +26,19 @@ from ..harness import Report, in_own_network, print_logs
 from .host import HERE, ComposeHost
 from .matrix import CallMatrix, ProbeCall
 from .policy import accepted_results
-from .project import ComposeProject
-from .scenarios import SCENARIOS
+from .project import ComposeProjects
+from .scenarios import SCENARIOS as ON_ONE_HOST
+from .two_hosts import two_hosts
 
-FILES = {file.stem: file for file in sorted((HERE / "files").glob("*.yml")) if not file.stem.endswith(".labels")}
+FILES = {file.stem: file for file in sorted((HERE / "files").iterdir()) if not file.stem.endswith(".labels")}
+SCENARIOS = {**ON_ONE_HOST, "two_hosts": two_hosts}
 DIFFERENCES_SHOWN_MAX = 25
 MISSING = "not tried"
 
 
 def compare_file(host, report, file):
-    labels = file.with_suffix(f".labels{file.suffix}")
-    with ComposeProject(file) as project:
-        project.start()
-        project.wait_ready(host)
+    with ComposeProjects(file, with_labels=False) as project:
+        project.start(host)
         matrix = CallMatrix(host, project)
         plain = matrix.probe()
     (host.folder / "plain.txt").write_text("".join(sorted(f"{key}: {result}\n" for key, result in plain.items())))
@@ -49,10 +50,9 @@ def compare_file(host, report, file):
     report.check("every listener answers without weft", listeners - answers, set())
     unchanged = {key: [result] for key, result in plain.items()}
 
-    with ComposeProject(file, *([labels] if host.weft else [])) as project:
+    with ComposeProjects(file, with_labels=bool(host.weft)) as project:
         with host.weft_running():
-            project.start()
-            project.wait_ready(host)
+            project.start(host)
             matrix = CallMatrix(host, project)
             wanted = {key: accepted_results(matrix.containers, key, result) for key, result in plain.items()}
             compare(host, report, "with labels" if host.weft else "a second time", matrix.probe(), wanted)
@@ -87,7 +87,7 @@ def passes(host, name):
         report.check("runs to its end", str(error), None)
     if logs := os.environ.get("WEFT_COMPOSE_LOGS"):
         kept = pathlib.Path(logs, name.replace("/", "_"))
-        shutil.copytree(host.folder, kept, ignore=shutil.ignore_patterns("built"), dirs_exist_ok=True)
+        shutil.copytree(host.folder, kept, ignore=shutil.ignore_patterns("built", "*.sock"), dirs_exist_ok=True)
     elif report.failed:
         print_logs(host.folder)
     for file in host.folder.glob("*.txt"):
@@ -102,7 +102,7 @@ def main():
     if (
         len(sys.argv) < 2
         or not os.environ.get("DOCKER_BIN")
-        or not all(name in known or os.path.isfile(name) for name in names)
+        or not all(name in known or os.path.exists(name) for name in names)
     ):
         sys.exit(f"{__doc__}\nThe names: {' '.join(known)}")
     if not in_own_network():

@@ -21,16 +21,21 @@ def accepted_results(containers, call, plain):
     is_open = str(call.port) in label_values(target, "weft.public") or (from_host and is_for_host(target, call))
     answered = isinstance(plain, dict)
 
+    is_http = target.labels.get("weft.protocol", "tcp") != "tcp" and call.port == service_port(target)
     if call.target != call.address.owner:
         if is_open or not answered:
             return [plain]
-        # A call through a published port loses the caller's identity, so even an allowed call may fail.
-        return ["no answer", "refused", "closed", *([plain] if allowed else [])]
+        if not from_mesh or call.kind == "udp":
+            # The call arrives from the host, without an identity.
+            return ["no answer", "refused", "closed"]
+        if not allows(target, caller):
+            return ["HTTP 403" if is_http else "closed"]
+        # The proxy carries the call, so the application does not see the address of Docker's gateway.
+        return [plain | {"peer": peer} for peer in (plain["local"], plain["local"]._replace(owner=caller.name))]
     if call.kind == "udp":
         return [plain] if allowed or is_open else ["no answer"]
     if not from_mesh:
         return [plain] if is_open else ["refused"]
-    is_http = target.labels.get("weft.protocol", "tcp") != "tcp" and call.port == service_port(target)
     if not allowed:
         # A denied call to a closed port may fail because of either the denial or the closed port.
         return ["HTTP 403" if is_http else "reset", *([] if answered else [plain])]
@@ -50,7 +55,13 @@ def allows(target, caller):
             for name in (one.service, one.labels.get("weft.service") or one.labels["com.docker.compose.service"])
         ),
     ]
-    prefixes = ["", "*/", "default/", caller.labels["com.docker.compose.project"] + "/"]
+    project = caller.labels["com.docker.compose.project"]
+    prefixes = [
+        "*/",
+        "default/",
+        f"{project}/",
+        *([""] if project == target.labels["com.docker.compose.project"] else []),
+    ]
     return any(prefix + name in label_values(target, "weft.allow") for prefix in prefixes for name in names)
 
 

@@ -1,5 +1,6 @@
 """Starts Compose projects and inspects their containers."""
 
+import contextlib
 import json
 import os
 import pathlib
@@ -107,3 +108,28 @@ class ComposeProject:
         host.wait_captured(
             [name for name, one in self.containers().items() if one.pid and one.in_mesh and "weft.mesh" in one.labels]
         )
+
+
+class ComposeProjects(contextlib.ExitStack):
+    """The projects of a Compose file, or of a folder with files that are named ORDER-PROJECT.yml."""
+
+    def __init__(self, path, with_labels):
+        super().__init__()
+        files = [one for one in sorted(path.glob("*.yml")) if not one.stem.endswith(".labels")] or [path]
+        self.projects = [
+            ComposeProject(
+                file,
+                *([file.with_suffix(f".labels{file.suffix}")] if with_labels else []),
+                name=file.stem.partition("-")[2] if path.is_dir() else None,
+            )
+            for file in files
+        ]
+
+    def start(self, host):
+        for project in self.projects:
+            self.enter_context(project).start()
+        for project in self.projects:
+            project.wait_ready(host)
+
+    def containers(self):
+        return {name: one for project in self.projects for name, one in project.containers().items()}

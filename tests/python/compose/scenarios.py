@@ -3,14 +3,15 @@
 The services are defined in scenarios.yml.
 """
 
+import concurrent.futures
 import contextlib
 import json
 import time
 
 from ..harness import Program, last_result, until
-from .host import HERE, OUTSIDE, STUB, WEFT_COMPOSE, run
+from .host import HERE, HOST_ADDRESS, OUTSIDE, STUB, WEFT_COMPOSE, run
 from .project import ComposeProject, mount_namespace
-from .stub import OUTSIDE_ADDRESS
+from .stub import OUTSIDE_ADDRESS, OUTSIDE_NAME
 
 FILE = HERE / "scenarios.yml"
 # Longer than the minute during which the agent may keep using stale state from Docker.
@@ -18,6 +19,7 @@ AFTER_RESTART_SECONDS = 70
 # The gate stays in effect for this long after the capture helper exits, so that no container starts unprotected
 # while Docker or weft restarts.
 GATE_LEASE_SECONDS = 30
+SLOW_CAPTURE_SECONDS = 5
 
 
 @contextlib.contextmanager
@@ -100,6 +102,109 @@ def first_calls(host, report):
                     script = f"exec 3<>/dev/{kind}/{name}/5432 && echo probe >&3 && timeout 30 head -c 40 <&3"
                     output = project.compose("run", "--rm", caller, "bash", "-c", f"exec 2>&1; {script}", check=False)
                     report.check(f"{caller} starts with {kind} to {name}", responder(project, output), container)
+
+
+def first_lookups(host, report):
+    # In an internal network, Docker's resolver fails at once instead of forwarding an unknown name.
+    script = "exec 2>&1 3<>/dev/tcp/$0/5432 && echo probe >&3 && timeout 30 head -c 40 <&3"
+    with running(host, "unchecked") as project:
+        names = ["ledger", "ledger.virtual.consul"] if host.weft else []
+        for job in ("web", "internal-job"):
+            for name in names:
+                output = project.compose("run", "--rm", job, "bash", "-c", script, name, check=False)
+                report.check(f"{job} starts with a lookup of {name}", responder(project, output), "app-unchecked-1")
+        for name in names:
+            labels = ["--label=weft.mesh=true", "--label=weft.service=web"]
+            output = run("docker", "run", "--rm", *labels, "stub", "bash", "-c", script, name, check=False)
+            report.check(f"docker run starts with a lookup of {name}", responder(project, output), "app-unchecked-1")
+        outside = project.compose("run", "--rm", "plain", "bash", "-c", script.replace("5432", "7001"), OUTSIDE_NAME)
+        report.check("a container outside the mesh starts with a lookup", "container" in outside, True)
+
+
+def slow_capture(host, report):
+    # Removing the rules for a while imitates a loaded host, on which a container has a proxy long before it is captured.
+    if not host.weft:
+        return
+    with running(host, "db", "web") as project:
+        nft = ["nsenter", f"--net=/proc/{project.containers()['app-db-1'].pid}/ns/net", "nft"]
+        rules = run(*nft, "list table inet weft_container")
+        run(*nft, "delete table inet weft_container")
+        with concurrent.futures.ThreadPoolExecutor() as pool:
+            calling = pool.submit(run, "docker", "exec", "app-web-1", "stub", "call", "tcp", "db", "5432")
+            time.sleep(SLOW_CAPTURE_SECONDS)
+            run(*nft, "-f", "-", stdin=rules)
+        report.check(
+            "the application sees the caller", json.loads(calling.result())["peer"], address_of(project, "app-web-1")
+        )
+
+
+def own_firewall(host, report):
+    # The rules are a kill switch, as VPN clients have.
+    def install(pid, db, verdict):
+        rules = f"""
+            table inet kill_switch
+            delete table inet kill_switch
+            table inet kill_switch {{ chain output {{
+                type filter hook output priority 0; policy drop
+                oif lo accept
+                ct state established accept
+                ip daddr . tcp dport {{ {OUTSIDE_ADDRESS} . 7001, {db} . 5432 }} accept
+                {verdict}
+            }}; }}"""
+        run("nsenter", f"--net=/proc/{pid}/ns/net", "nft", "-f", "-", stdin=rules)
+
+    def attempt(name, port):
+        command = ["timeout", "3", "bash", "-c", f"exec 2>&1; : </dev/tcp/{name}/{port} && echo connected"]
+        return run("docker", "exec", "app-vpn-1", *command, check=False).rpartition(": ")[2] or "timeout"
+
+    with running(host, "vpn", "db", "unchecked", "web") as project:
+        for verdict, forbidden in (("", "timeout"), ("reject with tcp reset", "Connection refused")):
+            install(project.containers()["app-vpn-1"].pid, address_of(project, "app-db-1"), verdict)
+            kind = verdict or "drop"
+            outside = run("docker", "exec", "app-vpn-1", "stub", "call", "tcp", OUTSIDE_ADDRESS, "7001", check=False)
+            report.check(f"{kind}: a permitted call to the outside", OUTSIDE_ADDRESS in outside, True)
+            report.check(f"{kind}: a permitted call in the mesh", call(project, "vpn", "db"), "app-db-1")
+            report.check(f"{kind}: a forbidden call to the outside", attempt(OUTSIDE_ADDRESS, 7002), forbidden)
+            report.check(f"{kind}: a forbidden call in the mesh", attempt("unchecked", 5432), forbidden)
+            report.check(
+                f"{kind}: calls to the container", {call(project, "web", "vpn") for _ in range(3)}, {"app-vpn-1"}
+            )
+
+
+def written_labels(host, report):
+    def write_labels():
+        config = project.compose("--profile=*", "config", "--format=json")
+        command = ["/weft", "containers", "labels", "-duration=1s", "-compose-config=-", project.name]
+        labels.write_text(run(*WEFT_COMPOSE, "exec", "-T", "agent", *command, stdin=config))
+        labelled.start()
+        labelled.wait_ready(host)
+
+    def results():
+        udp = run("docker", "exec", "mail-smtp-1", "stub", "call", "udp", "resolver", "5353", check=False)
+        return responder(labelled, udp)
+
+    labels = host.folder / "written.yml"
+    project = ComposeProject(HERE / "written_labels.yml", name="mail")
+    labelled = ComposeProject(HERE / "written_labels.yml", labels, name="mail")
+    if not host.weft:
+        return
+    with host.weft_running(), project:
+        project.start()
+        until(lambda: sum(one["Project"] == "mail" for one in host.api.get("/agent/containers")["Projects"]), 3)
+        write_labels()
+        report.check("a datagram in audit mode", last_result(results, "mail-resolver-1"), "mail-resolver-1")
+        write_labels()
+        until(lambda: [one for one in host.statuses().values() if one["Problems"]], [])
+        report.check(
+            "the labels allow the sender", labelled.containers()["mail-resolver-1"].labels["weft.allow"], "smtp"
+        )
+        report.check("a datagram with the final labels", last_result(results, "mail-resolver-1"), "mail-resolver-1")
+        job = labelled.compose("run", "--rm", "cli", "stub", "call", "tcp", "db", "5432", check=False)
+        report.check("a job in a profile calls its dependency", responder(labelled, job), "mail-db-1")
+        labelled.start("admin")
+        labelled.wait_ready(host)
+        report.check("a service in a profile has its port", call(labelled, "host", HOST_ADDRESS, 8081), "mail-admin-1")
+        labelled.compose("--profile=*", "down", "--timeout=0")
 
 
 def shared_source_ports(host, report):
@@ -226,6 +331,10 @@ SCENARIOS = {
     for scenario in (
         waiting_for_a_port,
         first_calls,
+        first_lookups,
+        slow_capture,
+        own_firewall,
+        written_labels,
         shared_source_ports,
         compose_run,
         first_healthcheck,

@@ -7,9 +7,13 @@ x-server: &server
 services:
   db:
     <<: *server
-    labels: [weft.mesh=true, "weft.allow=web,job,checks-mesh-name"]
+    labels: [weft.mesh=true, "weft.allow=web,job,checks-mesh-name,vpn"]
   web: {image: stub, labels: [weft.mesh=true]}
   job: {image: stub, labels: [weft.mesh=true]}
+  internal-job: {image: stub, networks: [internal], labels: [weft.mesh=true]}
+  vpn:
+    <<: *server
+    labels: [weft.mesh=true, weft.allow=web]
   few-ports:
     image: stub
     sysctls: {net.ipv4.ip_local_port_range: 40000 41000}
@@ -25,7 +29,7 @@ services:
   unchecked:
     <<: *server
     healthcheck: {test: exit 0, interval: 1h}
-    labels: [weft.mesh=true, weft.service=ledger, weft.allow=web]
+    labels: [weft.mesh=true, weft.service=ledger, "weft.allow=web,internal-job,vpn"]
   checks-itself:
     <<: *server
     healthcheck: {test: stub call tcp checks-itself 5432, interval: 3s, retries: 1}
@@ -40,6 +44,7 @@ services:
     labels: [weft.mesh=true, weft.allow=isolated]
 
 networks:
+  internal: {internal: true}
   isolating:
     driver_opts: {com.docker.network.bridge.enable_icc: "false"}
     enable_ipv6: true

@@ -41,7 +41,7 @@ PEBBLE = {
 }
 SHOP = {
     "web": {"image": "python", "command": ["python3", "-c", SERVER, "web", "8000"], "ports": ["8080:8000"]},
-    "db": {"image": "redis", "expose": ["53/udp"]},
+    "db": {"image": "redis"},
     # The worker opens a single long-lived connection.
     "worker": {"image": "python", "command": "sh -c 'until redis-cli -h db blpop jobs 0; do :; done'"},
     "migrate": {"image": "python", "command": "sh -c 'until redis-cli -h db ping; do :; done'"},
@@ -103,7 +103,7 @@ def start(weft):
 
 
 def labels():
-    expect("an unknown project", "weft containers labels shpo", "these run: any-name,shop")
+    expect("an unknown project", "weft containers labels shpo", "running projects: any-name,shop")
     run(f"{LABELS} >audit.yml; {shop('audit')} up -d -t 0")
     expect("calls pass in audit mode", f"{shop()} logs migrate", "PONG")
     expect("the list shows audit mode", "weft containers", "weft.audit lets")
@@ -115,7 +115,6 @@ def labels():
         REPORT.check(
             "Ctrl-C prints the file", (watching.process.wait(), "stays in audit mode" in watching.tail()), (0, True)
         )
-    expect("the file mentions UDP", "cat labels.yml", "UDP (port 53)")
     run(f"{shop('labels')} up -d -t 0")
     expect("a caller that was seen is allowed", ping_from("worker"), "PONG")
     expect("the published port is open", f"curl -sS -m5 {ADDRESS}:8080", "web:8000")

@@ -1,0 +1,3 @@
+services:
+  proxy:
+    labels: [weft.mesh=true, weft.public=80]
