@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::Uri;
 use http::header::{HOST, HeaderValue, USER_AGENT};
-use http::uri::Scheme;
+use http::uri::{Authority, Scheme};
 use http::{Request, Response, Version};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::{Body, Incoming};
@@ -40,6 +40,11 @@ pub struct ConnectionOptions {
     /// Name to verify the server's certificate against, instead of the URL's host.
     pub server_name: Option<String>,
 }
+
+/// A request extension that sets the `Host` header of an HTTP/1.1 request, for a signature that covers the header. The
+/// request's URL still determines the destination and the name in the server's certificate.
+#[derive(Clone, Debug)]
+pub struct HostOverride(pub Authority);
 
 /// Sends HTTP requests to identity providers and key providers. Tests replace it with an in-memory provider.
 #[async_trait]
@@ -206,7 +211,9 @@ pub fn exchange(
 /// §3.2.1).
 fn in_origin_form(request: Request<Bytes>) -> Result<Request<Full<Bytes>>, String> {
     let (mut head, body) = request.into_parts();
-    let authority = head.uri.authority().map_or("", |host| host.as_str());
+    let replaced = head.extensions.get().map(|HostOverride(host)| host);
+    let authority = replaced.or(head.uri.authority());
+    let authority = authority.map_or("", Authority::as_str);
     let host = HeaderValue::from_str(authority).map_err(|error| error.to_string())?;
     let path = weft_base::url::request_target(head.uri.path(), head.uri.query());
     head.uri = path
@@ -257,5 +264,13 @@ mod tests {
         let request = in_origin_form(request.unwrap()).unwrap();
         assert_eq!(request.uri(), "/keys?a=b");
         assert_eq!(request.headers()[HOST], "login.example:8443");
+    }
+
+    #[test]
+    fn host_override_replaces_host_header() {
+        let host = HostOverride(Authority::from_static("signed.example"));
+        let request = Request::get("https://proxy.example/").extension(host);
+        let request = in_origin_form(request.body(Bytes::new()).unwrap()).unwrap();
+        assert_eq!(request.headers()[HOST], "signed.example");
     }
 }

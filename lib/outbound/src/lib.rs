@@ -15,7 +15,7 @@ mod transport;
 
 pub use address_policy::{AddressPolicy, CredentialSource};
 pub use client::{
-    ConnectionOptions, HttpProviderClient, ProviderClient, exchange, fetch, read_body,
+    ConnectionOptions, HostOverride, HttpProviderClient, ProviderClient, exchange, fetch, read_body,
 };
 pub use connector::{ClientIdentity, ConnectError, connect, parse_roots, system_roots, tls_config};
 pub use form::{escape, form_encoded};
