@@ -11,6 +11,7 @@ use weft_catalog::acl::identity::TEMPLATES;
 use weft_proto::service_name::{ServiceName, parse_namespace};
 use weft_proto::v1;
 
+use crate::aws_iam::IamIdentity;
 use crate::claims::{IdentityKind, LoginClaims, ServiceAccount};
 use crate::error::LoginError;
 use crate::settings::MethodSettings;
@@ -68,7 +69,8 @@ pub fn check_binding_rule(rule: &v1::AclBindingRule) -> Result<(), LoginError> {
     let selector = selector
         .or_else(|error| {
             let kubernetes = IdentityKind::Kubernetes.check_selector(&rule.selector);
-            kubernetes.map_err(|_| error)
+            let other = kubernetes.or_else(|_| IdentityKind::AwsIam.check_selector(&rule.selector));
+            other.map_err(|_| error)
         })
         .map_err(|error| error.to_string());
     let is_service_account = |name: &str| ServiceAccount::FIELDS.contains(&name);
@@ -78,6 +80,7 @@ pub fn check_binding_rule(rule: &v1::AclBindingRule) -> Result<(), LoginError> {
             || name
                 .strip_prefix("serviceaccount.")
                 .is_some_and(is_service_account)
+            || IamIdentity::is_variable(name)
     })
 }
 

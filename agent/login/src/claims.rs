@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 use weft_catalog::filter::{self, RecordFilterError, Selectable, SelectedValue, SelectorType};
 
+use crate::aws_iam::IamIdentity;
 use crate::error::LoginError;
 
 /// The verified identity of a login, against which binding rules are evaluated.
@@ -25,6 +26,7 @@ pub struct LoginClaims {
 enum VerifiedIdentity {
     Token(MappedClaims),
     Kubernetes(ServiceAccount),
+    AwsIam(IamIdentity),
 }
 
 /// A token's claims, keyed by the names from the auth method's claim mappings. Absent claims have no entry.
@@ -55,6 +57,7 @@ pub(crate) struct ClaimMappings {
 pub(crate) enum IdentityKind {
     Token,
     Kubernetes,
+    AwsIam,
 }
 
 impl LoginClaims {
@@ -88,6 +91,14 @@ impl LoginClaims {
         }
     }
 
+    pub(crate) fn from_iam_identity(identity: IamIdentity) -> Self {
+        Self {
+            variables: identity.variables(),
+            identity: VerifiedIdentity::AwsIam(identity),
+            meta: BTreeMap::new(),
+        }
+    }
+
     /// Returns the `Meta` from the request that started a browser login, for use in the token's description. Empty for
     /// other login types, where the caller reads `Meta` directly from the login request.
     #[must_use]
@@ -114,6 +125,9 @@ impl LoginClaims {
             VerifiedIdentity::Kubernetes(account) => {
                 filter.check::<ServiceAccount>().is_ok() && filter.matches(account)
             }
+            VerifiedIdentity::AwsIam(identity) => {
+                filter.check::<IamIdentity>().is_ok() && filter.matches(identity)
+            }
         }
     }
 }
@@ -128,6 +142,7 @@ impl IdentityKind {
         match self {
             Self::Token => filter.check::<MappedClaims>(),
             Self::Kubernetes => filter.check::<ServiceAccount>(),
+            Self::AwsIam => filter.check::<IamIdentity>(),
         }
     }
 }

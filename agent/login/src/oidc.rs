@@ -258,17 +258,18 @@ impl LoginVerifier {
 }
 
 fn oidc_settings(method: &v1::AclAuthMethod) -> Result<OidcSettings, LoginError> {
-    match MethodSettings::parse(method)? {
-        MethodSettings::Oidc(settings) => Ok(settings),
-        MethodSettings::Jwt(_) | MethodSettings::Kubernetes(_) => Err(LoginError::denied(
-            "login.method_type",
-            format!(
-                "the auth method {name:?} is not for logins in the browser: use `weft login -method={name} \
-                 -bearer-token-file=FILE`",
-                name = method.name
-            ),
-        )),
-    }
+    let flag = match MethodSettings::parse(method)? {
+        MethodSettings::Oidc(settings) => return Ok(settings),
+        MethodSettings::Jwt(_) | MethodSettings::Kubernetes(_) => "-bearer-token-file=FILE",
+        MethodSettings::AwsIam(_) => "-aws-auto-bearer-token",
+    };
+    Err(LoginError::denied(
+        "login.method_type",
+        format!(
+            "the auth method {name:?} is not for logins in the browser: use `weft login -method={name} {flag}`",
+            name = method.name
+        ),
+    ))
 }
 
 fn endpoint(

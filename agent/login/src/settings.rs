@@ -5,6 +5,7 @@
 //!
 //! See the `jwt`, `oidc` and `kubernetes` configuration references under "Auth methods" in the Consul docs.
 
+mod aws_iam;
 mod reader;
 
 use std::collections::BTreeSet;
@@ -13,6 +14,7 @@ use weft_identity::Secret;
 use weft_identity::jwt::{KeySet, SignatureAlgorithm, VerificationKey, parse_algorithm};
 use weft_proto::v1;
 
+use crate::aws_iam::IamIdentity;
 use crate::bearer_token::check_form;
 use crate::claim_rules::ClaimRules;
 use crate::claims::{ClaimMappings, IdentityKind, ServiceAccount};
@@ -20,8 +22,11 @@ use crate::error::LoginError;
 use crate::provider::ProviderAddress;
 use reader::SettingsReader;
 
+pub(crate) use aws_iam::AwsIamSettings;
+pub use aws_iam::is_aws_region;
+
 /// The supported auth method types, formatted as in Consul's error message.
-const METHOD_TYPES: &str = "[jwt kubernetes oidc]";
+const METHOD_TYPES: &str = "[aws-iam jwt kubernetes oidc]";
 /// Default for `ExpirationLeeway` and `NotBeforeLeeway`, in seconds.
 const TIME_LEEWAY_DEFAULT: i64 = 150;
 /// Default for `ClockSkewLeeway`, in seconds.
@@ -34,6 +39,7 @@ pub(crate) enum MethodSettings {
     Jwt(JwtSettings),
     Oidc(OidcSettings),
     Kubernetes(KubernetesSettings),
+    AwsIam(AwsIamSettings),
 }
 
 /// Settings shared by the `jwt` and `oidc` auth methods.
@@ -91,10 +97,7 @@ impl MethodSettings {
             "jwt" => jwt(&SettingsReader::open(method)?).map(Self::Jwt),
             "oidc" => oidc(&SettingsReader::open(method)?).map(Self::Oidc),
             "kubernetes" => kubernetes(&SettingsReader::open(method)?).map(Self::Kubernetes),
-            "aws-iam" => Err(LoginError::invalid_method(
-                "weft has no auth method of type aws-iam. Use the type jwt with tokens that AWS issues, for example \
-                 those of an EKS cluster's OIDC provider",
-            )),
+            "aws-iam" => AwsIamSettings::read(&SettingsReader::open(method)?).map(Self::AwsIam),
             _ => Err(LoginError::invalid_method(format!(
                 "Type should be one of: {METHOD_TYPES}"
             ))),
@@ -105,6 +108,7 @@ impl MethodSettings {
         match self {
             Self::Jwt(_) | Self::Oidc(_) => IdentityKind::Token,
             Self::Kubernetes(_) => IdentityKind::Kubernetes,
+            Self::AwsIam(_) => IdentityKind::AwsIam,
         }
     }
 
@@ -116,6 +120,10 @@ impl MethodSettings {
             Self::Kubernetes(_) => {
                 let fields = ServiceAccount::FIELDS;
                 fields.map(|field| format!("serviceaccount.{field}")).into()
+            }
+            Self::AwsIam(settings) => {
+                let blank = IamIdentity::blank(settings.has_entity_details, &settings.entity_tags);
+                blank.variables().into_keys().collect()
             }
         }
     }

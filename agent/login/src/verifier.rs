@@ -12,6 +12,7 @@ use weft_outbound::{AddressPolicy, HttpProviderClient, ProviderClient};
 use weft_proto::clock::Clock;
 use weft_proto::{ids, v1};
 
+use crate::aws_iam;
 use crate::bearer_token::{parse_bearer, unverified};
 use crate::claims::LoginClaims;
 use crate::error::LoginError;
@@ -106,7 +107,7 @@ impl LoginVerifier {
         canonical_config(method)
     }
 
-    /// Verifies a bearer token for an auth method of type `jwt` or `kubernetes`.
+    /// Verifies a bearer token for an auth method of type `jwt`, `kubernetes` or `aws-iam`.
     ///
     /// Fails with [`LoginError::Denied`] if the token is rejected, or with [`LoginError::Provider`] if its issuer is
     /// unreachable.
@@ -119,6 +120,9 @@ impl LoginVerifier {
             MethodSettings::Jwt(settings) => self.verify_jwt(&settings, bearer).await,
             MethodSettings::Kubernetes(settings) => {
                 kubernetes::review(&self.providers.connector, &settings, bearer).await
+            }
+            MethodSettings::AwsIam(settings) => {
+                aws_iam::verify(&self.providers.connector, &settings, bearer).await
             }
             MethodSettings::Oidc(_) => Err(LoginError::denied(
                 "login.method_type",

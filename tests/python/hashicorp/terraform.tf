@@ -117,6 +117,26 @@ resource "consul_acl_binding_rule" "services" {
   bind_name   = "$${value.service}"
 }
 
+resource "consul_acl_auth_method" "tasks" {
+  name = "tasks"
+  type = "aws-iam"
+  config_json = jsonencode({
+    BoundIAMPrincipalARNs  = ["arn:aws:iam::111122223333:role/weft/*"]
+    EnableIAMEntityDetails = true
+    IAMEntityTags          = ["service"]
+    MaxRetries             = 2
+    STSEndpoint            = "http://127.0.0.1:1"
+    IAMEndpoint            = "http://127.0.0.1:1"
+  })
+}
+
+resource "consul_acl_binding_rule" "tasks" {
+  auth_method = consul_acl_auth_method.tasks.name
+  selector    = "entity_tags.service != \"\""
+  bind_type   = "service"
+  bind_name   = "$${entity_tags.service}"
+}
+
 # Keys
 
 resource "consul_keys" "single" {

@@ -400,3 +400,20 @@ async fn acl_bootstrap_fails_until_cluster_version_supports_acls() {
     );
     world.stop().await;
 }
+
+#[tokio::test]
+async fn aws_iam_auth_method_requires_finalized_upgrade() {
+    let world = AclWorld::start().await;
+    let endpoint = "http://127.0.0.1:1";
+    let method = json!({"Name": "aws", "Type": "aws-iam", "Config": {
+        "BoundIAMPrincipalARNs": ["arn:aws:iam::111122223333:role/web"],
+        "STSEndpoint": endpoint, "IAMEndpoint": endpoint,
+    }});
+    for (version, status) in [(6, 409), (7, 200)] {
+        let version = v1::ClusterVersion { version };
+        world.backend.apply(Command::ClusterVersion(version));
+        let answer = world.ask(ROOT, "PUT /v1/acl/auth-method", &method).await;
+        assert_eq!(answer.status, status, "{}", answer.text());
+    }
+    world.stop().await;
+}

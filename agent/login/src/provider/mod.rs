@@ -1,4 +1,4 @@
-//! HTTP requests to login providers, which are identity providers and the Kubernetes API.
+//! HTTP requests to login providers, which are identity providers, the Kubernetes API and AWS.
 //!
 //! Validates provider addresses, enforces a request timeout, and builds errors that identify the provider. Redirects
 //! are not followed, and callers interpret the responses.
@@ -33,6 +33,9 @@ pub(crate) struct ProviderAddress {
 }
 
 impl ProviderAddress {
+    /// The reason id of a failure that a retry may overcome.
+    pub(crate) const UNREACHABLE: &str = "login.provider.unreachable";
+
     /// Creates an address. Fails if the URL or the certificates are invalid, or if the URL uses plain HTTP for a
     /// non-loopback host.
     pub(crate) fn new(url: &str, ca_certificates: &str) -> Result<Self, String> {
@@ -46,7 +49,7 @@ impl ProviderAddress {
 
     /// Returns `true` if the address uses HTTPS or loopback, so that responses cannot be read or modified in transit.
     pub(crate) fn is_protected(&self) -> bool {
-        let uri: Uri = self.url.parse().unwrap_or_default();
+        let uri = self.uri();
         uri.scheme_str() == Some("https") || uri.host().is_some_and(is_loopback)
     }
 
@@ -74,6 +77,10 @@ impl ProviderAddress {
         &self.url
     }
 
+    pub(crate) fn uri(&self) -> Uri {
+        self.url.parse().unwrap_or_default()
+    }
+
     /// Returns this address with `path` appended. `path` must start with a slash.
     pub(crate) fn with_path(&self, path: &str) -> Self {
         Self {
@@ -95,9 +102,9 @@ impl ProviderAddress {
         })
     }
 
-    fn unreachable(&self, error: &str) -> LoginError {
+    pub(crate) fn unreachable(&self, error: &str) -> LoginError {
         LoginError::Provider {
-            reason: "login.provider.unreachable",
+            reason: Self::UNREACHABLE,
             message: format!(
                 "cannot reach the login provider {}: {error}. Retry; if this persists, an operator must check the \
                  provider and its address in the auth method",
@@ -127,7 +134,10 @@ impl ProviderAddress {
         serde_json::from_slice(body).map_err(|error| self.unusable_response(&error.to_string()))
     }
 
-    fn successful_body<'r>(&self, response: &'r Response<Bytes>) -> Result<&'r [u8], LoginError> {
+    pub(crate) fn successful_body<'r>(
+        &self,
+        response: &'r Response<Bytes>,
+    ) -> Result<&'r [u8], LoginError> {
         let status = response.status();
         if status.is_success() {
             return Ok(response.body());
@@ -152,19 +162,26 @@ impl ProviderConnector {
         Self(client)
     }
 
-    /// Sends `request` to `address`.
+    /// Sends `request` to `address`, and asks for a response in JSON.
     pub(crate) async fn call(
         &self,
         address: &ProviderAddress,
         request: request::Builder,
         body: impl Into<Bytes>,
     ) -> Result<Response<Bytes>, LoginError> {
-        let body: Bytes = body.into();
-        let request = request
-            .uri(address.url.as_str())
-            // The Kubernetes API server serves its keys only as `application/jwk-set+json`.
-            .header(ACCEPT, "application/json, application/jwk-set+json")
-            .body(body);
+        // The Kubernetes API server serves its keys only as `application/jwk-set+json`.
+        let request = request.header(ACCEPT, "application/json, application/jwk-set+json");
+        self.send(address, request, body.into()).await
+    }
+
+    /// Sends `request` to `address`.
+    pub(crate) async fn send(
+        &self,
+        address: &ProviderAddress,
+        request: request::Builder,
+        body: Bytes,
+    ) -> Result<Response<Bytes>, LoginError> {
+        let request = request.uri(address.url.as_str()).body(body);
         let mut request = request.map_err(|error| address.unreachable(&error.to_string()))?;
         if let Some(credential) = request.headers_mut().get_mut(AUTHORIZATION) {
             credential.set_sensitive(true);

@@ -15,9 +15,10 @@ const JWT: &[&str] = &["jwt"];
 const OIDC: &[&str] = &["oidc"];
 const TOKENS: &[&str] = &["jwt", "oidc"];
 const KUBERNETES: &[&str] = &["kubernetes"];
+const AWS_IAM: &[&str] = &["aws-iam"];
 
 /// All settings, each with the auth method types that support it.
-const SETTINGS: [(&str, &[&str]); 24] = [
+const SETTINGS: [(&str, &[&str]); 33] = [
     ("JWTSupportedAlgs", TOKENS),
     ("BoundAudiences", TOKENS),
     ("ClaimMappings", TOKENS),
@@ -42,6 +43,15 @@ const SETTINGS: [(&str, &[&str]); 24] = [
     ("CACert", KUBERNETES),
     ("ServiceAccountJWT", KUBERNETES),
     ("Audiences", KUBERNETES),
+    ("BoundIAMPrincipalARNs", AWS_IAM),
+    ("EnableIAMEntityDetails", AWS_IAM),
+    ("IAMEntityTags", AWS_IAM),
+    ("ServerIDHeaderValue", AWS_IAM),
+    ("MaxRetries", AWS_IAM),
+    ("IAMEndpoint", AWS_IAM),
+    ("STSEndpoint", AWS_IAM),
+    ("STSRegion", AWS_IAM),
+    ("AllowedSTSHeaderValues", AWS_IAM),
 ];
 
 /// The settings of one auth method, keyed by canonical name.
@@ -152,6 +162,16 @@ impl<'m> SettingsReader<'m> {
             "" | "false" | "0" => Ok(false),
             "true" | "1" => Ok(true),
             _ => Err(wrong_type(name, "true or false")),
+        }
+    }
+
+    /// Returns a setting that is a whole number, or 0 if it is not set.
+    pub(super) fn count(&self, name: &str) -> Result<u32, LoginError> {
+        match self.text(name)?.as_str() {
+            "" => Ok(0),
+            text => text
+                .parse()
+                .map_err(|_| wrong_type(name, "a whole number that is not negative")),
         }
     }
 

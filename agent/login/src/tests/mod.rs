@@ -1,5 +1,6 @@
 //! Login tests that use an in-memory provider and generated signing keys.
 
+mod aws_iam;
 mod jwt;
 mod kubernetes;
 mod oidc;

@@ -59,9 +59,9 @@ fn error_identifies_invalid_setting() {
         (
             "",
             json!({}),
-            "Type should be one of: [jwt kubernetes oidc]",
+            "Type should be one of: [aws-iam jwt kubernetes oidc]",
         ),
-        ("aws-iam", json!({}), "no auth method of type aws-iam"),
+        ("aws-iam", json!({}), "BoundIAMPrincipalARNs is required"),
         ("jwt", json!([]), "error decoding config"),
         ("jwt", json!({}), "exactly one of"),
         (

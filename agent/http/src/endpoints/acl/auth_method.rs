@@ -8,10 +8,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use http::StatusCode;
 use serde_json::Value;
 use weft_base::saturating_millis;
 use weft_catalog::acl::{AclAccess, AclResource};
-use weft_catalog::{CatalogState, ReadTrace};
+use weft_catalog::{CatalogState, FINALIZE_HINT, ReadTrace};
 use weft_proto::duration;
 use weft_proto::json::{DecodeError, JsonObject, JsonWriter};
 use weft_proto::v1::{self, acl_command::Op};
@@ -28,6 +29,10 @@ use super::request_body::AclRequestBody;
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
+
+/// The first cluster version in which every server can verify an `aws-iam` login. Older servers would store the auth
+/// method, but reject the logins that they receive.
+const AWS_IAM_MIN_VERSION: u32 = 7;
 
 /// The body of a request that creates or changes an auth method.
 struct RequestedMethod {
@@ -77,9 +82,8 @@ impl RequestedMethod {
                 return Err(ApiError::internal("acl.auth_method.immutable", text));
             }
         }
-        // Accept `aws-iam` here, so that `weft_login` can reject it with an error that suggests an alternative.
         if !matches!(&*method.r#type, "aws-iam" | "jwt" | "kubernetes" | "oidc") {
-            let text = "Invalid Auth Method: Type should be one of: [jwt kubernetes oidc]";
+            let text = "Invalid Auth Method: Type should be one of: [aws-iam jwt kubernetes oidc]";
             return Err(ApiError::internal("acl.auth_method.type", text));
         }
         if !matches!(method.token_locality.as_str(), "" | "local" | "global") {
@@ -143,6 +147,13 @@ async fn put(mut call: ApiCall, name: String) -> Result<ApiReply, ApiError> {
     let known = find(&state, &request.method.name);
     request.check(known.as_deref())?;
     let mut method = request.method;
+    if method.r#type == "aws-iam" && state.cluster_version() < AWS_IAM_MIN_VERSION {
+        return Err(ApiError::new(
+            StatusCode::CONFLICT,
+            "acl.auth_method.servers_outdated",
+            format!("the cluster version does not support the type aws-iam: {FINALIZE_HINT}"),
+        ));
+    }
     let mut config = request.config;
     if let Some(known) = &known {
         restore_secrets(&mut config, &parse_config(known));
@@ -239,7 +250,7 @@ mod tests {
             (
                 json!({"Name": "a", "Type": "ldap"}),
                 None,
-                "Invalid Auth Method: Type should be one of: [jwt kubernetes oidc]",
+                "Invalid Auth Method: Type should be one of: [aws-iam jwt kubernetes oidc]",
             ),
             (
                 json!({"Name": "a", "Type": "jwt"}),
