@@ -25,10 +25,18 @@ type LookupLabels = [(&'static str, &'static str); 2];
 ///
 /// On failure, the error names the request that failed and how to fix the problem.
 pub async fn discover(query: &CloudJoinQuery) -> Result<Vec<String>, DiscoveryError> {
-    discover_addresses(&real_context(Arc::new(SystemClock::new())), query).await
+    discover_addresses(&system_context(), query).await
 }
 
-fn real_context(clock: Arc<dyn Clock>) -> DiscoveryContext {
+/// Like [`real_context`], with the system clock.
+#[must_use]
+pub fn system_context() -> DiscoveryContext {
+    real_context(Arc::new(SystemClock::new()))
+}
+
+/// Returns the real endpoints of the clouds, with this process's environment variables.
+#[must_use]
+pub fn real_context(clock: Arc<dyn Clock>) -> DiscoveryContext {
     let text = |(name, value): (std::ffi::OsString, std::ffi::OsString)| {
         Some((name.into_string().ok()?, value.into_string().ok()?))
     };

@@ -249,6 +249,15 @@ impl CloudResponse {
     }
 }
 
+/// Parses an absolute HTTP or HTTPS URL.
+pub(crate) fn parse_url(url: &str) -> Result<http::Uri, DiscoveryError> {
+    let uri: Option<http::Uri> = url.parse().ok();
+    uri.filter(|uri| matches!(uri.scheme_str(), Some("http" | "https")))
+        .ok_or_else(|| {
+            DiscoveryError::Setting(format!("{url:?} is not a URL that begins with https://"))
+        })
+}
+
 /// Returns the first line of a provider's message, truncated to the length limit.
 pub(crate) fn truncate_message(text: &str) -> String {
     let line = text.lines().next().unwrap_or_default();

@@ -3,6 +3,8 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
 
+#[path = "providers/aws_task.rs"]
+mod aws_task;
 mod support;
 
 use aws_lc_rs::encoding::{AsDer as _, Pkcs8V1Der};

@@ -6,7 +6,6 @@ use std::path::Path;
 
 use http::Request;
 use serde::Deserialize;
-use weft_config::cloud_join::CloudJoinQuery;
 use weft_identity::Secret;
 
 use super::metadata::InstanceMetadata;
@@ -20,8 +19,9 @@ use crate::http_client::CloudHttpClient;
 const PROFILE_CHAIN_MAX: usize = 4;
 const ROLES: &str = "iam/security-credentials/";
 
-#[derive(Debug)]
-pub(super) struct AwsCredentials {
+/// An AWS access key.
+#[derive(Clone, Debug)]
+pub struct AwsCredentials {
     pub(super) access_key_id: String,
     pub(super) secret_access_key: Secret<String>,
     /// Set only for temporary credentials.
@@ -38,7 +38,9 @@ struct TemporaryCredentials {
 }
 
 impl AwsCredentials {
-    pub(super) fn new(
+    /// Returns `None` unless both the key ID and the secret are set.
+    #[must_use]
+    pub fn new(
         id: Option<&str>,
         secret: Option<&str>,
         session_token: Option<&str>,
@@ -61,20 +63,15 @@ impl From<TemporaryCredentials> for AwsCredentials {
     }
 }
 
-/// Returns the first credentials found, trying in order: query parameters, environment variables, web identity,
-/// profile, container and instance.
+/// Returns the first credentials found, trying in order: environment variables, web identity, profile, container and
+/// instance. `remedy` is the advice in the error if there are none.
 pub(super) async fn find(
     context: &DiscoveryContext,
-    query: &CloudJoinQuery,
     metadata: &InstanceMetadata<'_>,
     region: &str,
+    remedy: &str,
 ) -> Result<AwsCredentials, DiscoveryError> {
-    let parameters = AwsCredentials::new(
-        query.get("access_key_id"),
-        query.get("secret_access_key"),
-        query.get("session_token"),
-    );
-    if let Some(found) = parameters.or_else(|| from_environment(context)) {
+    if let Some(found) = from_environment(context) {
         return Ok(found);
     }
     if let Some((role, file)) = context
@@ -96,7 +93,7 @@ pub(super) async fn find(
     ) {
         (Some(found), _) => Ok(found),
         (None, Some(name)) => Err(no_profile(name)),
-        (None, None) => from_container_or_instance(context, metadata).await,
+        (None, None) => from_container_or_instance(context, metadata, remedy).await,
     }
 }
 
@@ -112,6 +109,7 @@ fn from_environment(context: &DiscoveryContext) -> Option<AwsCredentials> {
 async fn from_container_or_instance(
     context: &DiscoveryContext,
     metadata: &InstanceMetadata<'_>,
+    remedy: &str,
 ) -> Result<AwsCredentials, DiscoveryError> {
     let of_ecs = context
         .variable(&["AWS_CONTAINER_CREDENTIALS_RELATIVE_URI"])
@@ -126,11 +124,7 @@ async fn from_container_or_instance(
         .await
         .map_err(|error| DiscoveryError::NoCredentials {
             provider: "aws",
-            remedy: format!(
-                "give the instance an IAM role that allows ec2:DescribeInstances, or set \
-                 access_key_id and secret_access_key, or AWS_ACCESS_KEY_ID and \
-                 AWS_SECRET_ACCESS_KEY ({error})"
-            ),
+            remedy: format!("{remedy} ({error})"),
         })
 }
 
@@ -171,7 +165,11 @@ async fn from_profile(
             Box::pin(from_profile(context, metadata, region, other, depth + 1)).await?
         }
         (_, _, Some("Environment")) => from_environment(context),
-        (_, _, Some(_)) => Some(from_container_or_instance(context, metadata).await?),
+        (_, _, Some(_)) => {
+            let remedy =
+                "the profile has a credential_source, so give the task or the instance an IAM role";
+            Some(from_container_or_instance(context, metadata, remedy).await?)
+        }
         _ => keys,
     };
     let proof = AssumeRoleSource::Credentials(
@@ -209,7 +207,7 @@ async fn from_container(
     let response = client.send(request, "").await?;
     let found: TemporaryCredentials = response
         .json("the request for the container's credentials", |_| {
-            "Give the task or pod a role that allows ec2:DescribeInstances".to_owned()
+            "Give the task or pod an IAM role".to_owned()
         })?;
     Ok(found.into())
 }

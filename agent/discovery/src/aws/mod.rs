@@ -3,27 +3,35 @@
 //! See `DescribeInstances` in the EC2 API reference.
 
 mod credentials;
+mod ecs;
+mod login;
 mod metadata;
 mod profile;
 mod roles;
 mod signature;
 
-use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
-use http::{Request, Uri};
+use std::collections::BTreeMap;
+
+use http::Request;
 use roxmltree::{Document, Node};
 use weft_config::cloud_join::CloudJoinQuery;
+use weft_login::SignedAwsRequest;
 use weft_outbound::form_encoded;
 
 use crate::context::DiscoveryContext;
 use crate::error::DiscoveryError;
 use crate::http_client::{CloudHttpClient, CloudResponse, truncate_message};
 use crate::{ADDRESSES_MAX, PAGES_MAX};
-use credentials::AwsCredentials;
 use metadata::InstanceMetadata;
-use signature::{SignedParts, SigningScope, authorization, timestamp};
+use signature::{SigningScope, signed_headers, timestamp};
+
+pub use credentials::AwsCredentials;
+pub use ecs::{EcsContainer, EcsContainerStatus, EcsHealth, EcsTask, ecs_container_name, ecs_task};
+pub use login::{AwsLoginOptions, aws_bearer_token};
 
 const OPERATION: &str = "ec2:DescribeInstances";
-const FORM: &str = "application/x-www-form-urlencoded; charset=utf-8";
+const NO_ROLE_REMEDY: &str = "give the instance an IAM role that allows ec2:DescribeInstances, or set \
+                              access_key_id and secret_access_key, or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
 
 pub(crate) async fn addresses(
     context: &DiscoveryContext,
@@ -31,9 +39,18 @@ pub(crate) async fn addresses(
 ) -> Result<Vec<String>, DiscoveryError> {
     let metadata = InstanceMetadata::new(context)?;
     let region = region(context, query, &metadata).await?;
+    let parameters = AwsCredentials::new(
+        query.get("access_key_id"),
+        query.get("secret_access_key"),
+        query.get("session_token"),
+    );
+    let credentials = match parameters {
+        Some(given) => given,
+        None => credentials::find(context, &metadata, &region, NO_ROLE_REMEDY).await?,
+    };
     let caller = AwsCaller {
         client: CloudHttpClient::for_api(context)?,
-        credentials: credentials::find(context, query, &metadata, &region).await?,
+        credentials,
         url: match query.get("endpoint") {
             Some(endpoint) => endpoint.to_owned(),
             None => api_url(context, "EC2", &context.endpoints.aws_ec2, &region),
@@ -130,38 +147,30 @@ struct AwsCaller {
 
 impl AwsCaller {
     async fn call(&self, form: &str, now: &str) -> Result<CloudResponse, DiscoveryError> {
-        let invalid = || DiscoveryError::Setting(format!("{:?} is not a URL", self.url));
-        let uri: Uri = self.url.parse().map_err(|_| invalid())?;
-        let host = uri.authority().ok_or_else(invalid)?.as_str();
-        let mut headers = vec![("content-type", FORM), ("host", host), ("x-amz-date", now)];
-        let session_token = self.credentials.session_token.as_ref();
-        if let Some(token) = session_token {
-            headers.push(("x-amz-security-token", token.reveal().as_str()));
-        }
-        let signed = SignedParts {
-            method: "POST",
-            path: uri.path(),
-            query: "",
-            headers: &headers,
-            body: form.as_bytes(),
-        };
+        let signed = self.sign(form, BTreeMap::new(), now)?;
+        let headers = signed.headers.iter();
+        let request = headers.fold(Request::post(&signed.url), |request, (name, value)| {
+            request.header(name, value)
+        });
+        self.client.send(request, signed.body).await
+    }
+
+    fn sign(
+        &self,
+        form: &str,
+        headers: BTreeMap<String, String>,
+        now: &str,
+    ) -> Result<SignedAwsRequest, DiscoveryError> {
         let scope = SigningScope {
             region: &self.region,
             service: self.service,
             timestamp: now,
         };
-        let mut request = Request::post(uri.clone())
-            .header(CONTENT_TYPE, FORM)
-            .header(HOST, host)
-            .header("x-amz-date", now)
-            .header(
-                AUTHORIZATION,
-                authorization(&signed, &scope, &self.credentials),
-            );
-        if let Some(token) = session_token {
-            request = request.header("x-amz-security-token", token.reveal().as_str());
-        }
-        self.client.send(request, form.to_owned()).await
+        Ok(SignedAwsRequest {
+            url: self.url.clone(),
+            headers: signed_headers(&self.url, form, headers, &scope, &self.credentials)?,
+            body: form.to_owned(),
+        })
     }
 }
 

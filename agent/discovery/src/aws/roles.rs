@@ -10,8 +10,8 @@ use roxmltree::Document;
 use weft_outbound::form_encoded;
 
 use super::credentials::AwsCredentials;
-use super::signature::timestamp;
-use super::{AwsCaller, FORM, api_url, refusal};
+use super::signature::{FORM, timestamp};
+use super::{AwsCaller, api_url, refusal};
 use crate::context::DiscoveryContext;
 use crate::error::{DiscoveryError, read_file};
 use crate::http_client::CloudHttpClient;

@@ -2,21 +2,27 @@
 //!
 //! See "Signature Version 4 signing process" in the AWS docs.
 
+use std::collections::BTreeMap;
+
 use aws_lc_rs::{digest, hmac};
 use weft_proto::clock::rfc3339;
 use weft_proto::ids::UnixMillis;
 
 use super::credentials::AwsCredentials;
+use crate::error::DiscoveryError;
+use crate::http_client::parse_url;
+
+pub(super) const FORM: &str = "application/x-www-form-urlencoded; charset=utf-8";
 
 /// The signed parts of a request.
-pub(super) struct SignedParts<'a> {
-    pub(super) method: &'a str,
-    pub(super) path: &'a str,
+struct SignedParts<'a> {
+    method: &'a str,
+    path: &'a str,
     /// Query string, percent-encoded and sorted by parameter name.
-    pub(super) query: &'a str,
+    query: &'a str,
     /// Headers, sorted by lowercase name. Must include `x-amz-date`.
-    pub(super) headers: &'a [(&'a str, &'a str)],
-    pub(super) body: &'a [u8],
+    headers: &'a [(&'a str, &'a str)],
+    body: &'a [u8],
 }
 
 /// Region, service and time for which a signature is valid.
@@ -34,8 +40,41 @@ pub(super) fn timestamp(at: UnixMillis) -> String {
     format!("{}Z", seconds.replace(['-', ':'], ""))
 }
 
+/// Returns the headers of a signed POST of `form` to `url`, except `Host`, which follows from the URL. `headers` has
+/// additional headers to sign, by lowercase name.
+pub(super) fn signed_headers(
+    url: &str,
+    form: &str,
+    mut headers: BTreeMap<String, String>,
+    scope: &SigningScope<'_>,
+    credentials: &AwsCredentials,
+) -> Result<BTreeMap<String, String>, DiscoveryError> {
+    let uri = parse_url(url)?;
+    headers.insert("content-type".to_owned(), FORM.to_owned());
+    headers.insert("x-amz-date".to_owned(), scope.timestamp.to_owned());
+    if let Some(token) = &credentials.session_token {
+        headers.insert("x-amz-security-token".to_owned(), token.reveal().clone());
+    }
+    let mut all: Vec<(&str, &str)> = headers
+        .iter()
+        .map(|(name, value)| (name.as_str(), value.as_str()))
+        .chain(uri.authority().map(|host| ("host", host.as_str())))
+        .collect();
+    all.sort_unstable();
+    let request = SignedParts {
+        method: "POST",
+        path: uri.path(),
+        query: "",
+        headers: &all,
+        body: form.as_bytes(),
+    };
+    let signature = authorization(&request, scope, credentials);
+    headers.insert("authorization".to_owned(), signature);
+    Ok(headers)
+}
+
 /// Computes the `Authorization` header for a request.
-pub(super) fn authorization(
+fn authorization(
     request: &SignedParts<'_>,
     scope: &SigningScope<'_>,
     credentials: &AwsCredentials,
@@ -44,7 +83,10 @@ pub(super) fn authorization(
     let names = names.join(";");
     let headers = request.headers.iter();
     let headers: String = headers
-        .map(|(name, value)| format!("{name}:{value}\n"))
+        .map(|(name, value)| {
+            let words: Vec<&str> = value.split_ascii_whitespace().collect();
+            format!("{name}:{}\n", words.join(" "))
+        })
         .collect();
     let canonical = format!(
         "{}\n{}\n{}\n{headers}\n{names}\n{}",

@@ -81,9 +81,16 @@ impl FakeCloud {
         query: &str,
         environment: &[(&str, &str)],
     ) -> Result<Vec<String>, String> {
+        let query = CloudJoinQuery::parse(query).unwrap();
+        let found = discover_addresses(&self.context(environment), &query).await;
+        found.map_err(|error| error.to_string())
+    }
+
+    /// Returns a context in which all endpoints point to this fake cloud.
+    pub(crate) fn context(&self, environment: &[(&str, &str)]) -> DiscoveryContext {
         let below = |path: &str| format!("{}/{path}", self.url);
         let environment = environment.iter();
-        let context = DiscoveryContext {
+        DiscoveryContext {
             endpoints: CloudEndpoints {
                 aws_ec2: below("ec2/{region}"),
                 aws_sts: below("sts"),
@@ -104,10 +111,7 @@ impl FakeCloud {
                 .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
                 .collect(),
             clock: Arc::new(SystemClock::new()),
-        };
-        let query = CloudJoinQuery::parse(query).unwrap();
-        let found = discover_addresses(&context, &query).await;
-        found.map_err(|error| error.to_string())
+        }
     }
 }
 
