@@ -53,6 +53,7 @@ pub(crate) async fn verify(
 
     let text = submit(connector, &identity_request, settings.retries_max).await?;
     let caller = IamCaller::parse(&text).map_err(|why| settings.sts.unusable_response(&why))?;
+    tracing::debug!(aws.arn = caller.arn, "AWS identified the signer of a login");
     let principal = IamPrincipal::parse(&caller.arn).map_err(untrusted)?;
     let mut identity = IamIdentity::new(&caller, &principal);
     let mut arn = principal.canonical_arn();

@@ -76,8 +76,8 @@ impl<'s> CheckedAwsRequest<'s> {
             .filter(|operation| *operation != AwsOperation::GetCallerIdentity)
             .ok_or_else(|| {
                 invalid_token(
-                    "the IAM request must have only Action=GetRole and RoleName, or Action=GetUser and UserName, \
-                     and Version",
+                    "the IAM request must have only Action=GetRole and RoleName, or \
+                     Action=GetUser and UserName, and Version",
                 )
             })?;
         Self::new(signed, operation, &settings.iam, settings)

@@ -80,7 +80,10 @@ impl IamEntity {
 impl AwsRefusal {
     pub(super) fn parse(text: &str) -> Option<Self> {
         let document = parse_xml(text).ok()?;
-        let error = element(document.root(), &["ErrorResponse", "Error"]).ok()?;
+        let response = element(document.root(), &["ErrorResponse"]).ok()?;
+        // The AWS SDKs also accept an `Errors` element around the error, and moto sends that form.
+        let parent = element(response, &["Errors"]).unwrap_or(response);
+        let error = element(parent, &["Error"]).ok()?;
         // Keep only the first line. After a wrong signature, the other lines repeat the request with its session token.
         let first_line = |text: String| -> String {
             let line = text.trim().lines().next().unwrap_or_default();

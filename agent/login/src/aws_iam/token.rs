@@ -84,8 +84,8 @@ impl SignedAwsRequest {
         // Omit the parser's message, which may quote the credential.
         let raw: RawAwsBearerToken = serde_json::from_str(bearer).map_err(|_| {
             invalid_token(
-                "it is not a JSON object with iam_http_request_method, iam_request_url, iam_request_headers and \
-                 iam_request_body. Log in with -aws-auto-bearer-token",
+                "it is not a JSON object with iam_http_request_method, iam_request_url, \
+                 iam_request_headers and iam_request_body. Log in with -aws-auto-bearer-token",
             )
         })?;
         require_post(&raw.iam_http_request_method)?;
@@ -102,8 +102,8 @@ impl SignedAwsRequest {
         let part = |name: &str| {
             self.headers.get(name).ok_or_else(|| {
                 invalid_token(format!(
-                    "missing header {name:?}. The auth method has EnableIAMEntityDetails: log in with \
-                     -aws-include-entity"
+                    "missing header {name:?}. The auth method has EnableIAMEntityDetails: \
+                     log in with -aws-include-entity"
                 ))
             })
         };
