@@ -3,7 +3,7 @@
 //! Modeled on `discover addrs` from hashicorp/go-discover.
 
 use serde_json::json;
-use weft_agent::cloud_join::{DiscoveryError, discover};
+use weft_agent::cloud_join::discover;
 use weft_cli::failure::{CliExit, CliFailure, CliResult};
 use weft_cli::output::{self, FormatArgs, OutputFormat};
 use weft_config::cloud_join::CloudJoinQuery;
@@ -28,9 +28,7 @@ pub(crate) fn run(args: DiscoverArgs) -> CliResult {
         .enable_all()
         .build()
         .map_err(|error| CliFailure::new(CliExit::Internal, format!("cannot start: {error}")))?;
-    let addresses = runtime
-        .block_on(discover(&query))
-        .map_err(|error| CliFailure::new(exit_code(&error), error.to_string()))?;
+    let addresses = runtime.block_on(discover(&query))?;
     if addresses.is_empty() {
         let message = format!("no running machine matches {query}");
         return Err(CliFailure::new(CliExit::NotFound, message)
@@ -42,16 +40,5 @@ pub(crate) fn run(args: DiscoverArgs) -> CliResult {
             "Addresses": addresses,
         })),
         OutputFormat::Table => output::lines(addresses),
-    }
-}
-
-const fn exit_code(error: &DiscoveryError) -> CliExit {
-    match error {
-        DiscoveryError::NoCredentials { .. } | DiscoveryError::Refused { .. } => CliExit::Denied,
-        DiscoveryError::Unreachable { .. } => CliExit::Unreachable,
-        DiscoveryError::TimedOut(_) => CliExit::Timeout,
-        DiscoveryError::Setting(_)
-        | DiscoveryError::File { .. }
-        | DiscoveryError::UnusableAnswer { .. } => CliExit::Negative,
     }
 }

@@ -85,7 +85,7 @@ struct AuthMethodSettingArgs {
 
 #[derive(Args)]
 struct AuthMethodCreateArgs {
-    /// Type: jwt, oidc or kubernetes
+    /// Type: jwt, oidc, kubernetes or aws-iam
     #[arg(long = "type", value_name = "TYPE")]
     kind: String,
     /// Name of the auth method

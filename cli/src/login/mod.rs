@@ -3,6 +3,7 @@
 //! A login request carries no ACL token, because an earlier token may have expired. See "Consul Login" and "Consul Logout"
 //! in Consul's documentation.
 
+mod aws;
 mod browser;
 
 use std::path::{Path, PathBuf};
@@ -12,6 +13,8 @@ use clap::Args;
 use http::{Method, StatusCode};
 use serde_json::{Map, Value, json};
 use weft_api::acl::AclTokenRecord;
+use weft_discovery::DiscoveryContext;
+use weft_identity::Secret;
 use weft_identity::files::{self, PRIVATE_FILE};
 
 use crate::client::{AgentHttpClient, ClientArgs, decode};
@@ -24,11 +27,11 @@ const SINK_DIRECTORY_MODE: u32 = 0o755;
 
 /// Log in with an auth method, and get a token
 ///
-/// Without -bearer-token-file, the login continues in a browser (type oidc). Without -token-sink-file, the output is the
-/// secret ID of the new token: export CONSUL_HTTP_TOKEN=$(weft login -method=staff)
+/// Without -bearer-token-file or -aws-auto-bearer-token, the login continues in a browser (type oidc). Without
+/// -token-sink-file, the output is the secret ID of the new token: export CONSUL_HTTP_TOKEN=$(weft login -method=staff)
 #[derive(Args)]
 #[command(
-    after_help = "Examples:\n  weft login -method=staff\n  weft login -method=build -bearer-token-file=job.jwt -token-sink-file=token"
+    after_help = "Examples:\n  weft login -method=staff\n  weft login -method=build -bearer-token-file=job.jwt -token-sink-file=token\n  weft login -method=aws -aws-auto-bearer-token"
 )]
 pub struct LoginArgs {
     /// Name of the auth method
@@ -50,6 +53,8 @@ pub struct LoginArgs {
     #[arg(long, value_name = "ADDRESS", default_value = "localhost:8550")]
     oidc_callback_listen_addr: String,
     #[command(flatten)]
+    aws: aws::AwsLoginArgs,
+    #[command(flatten)]
     client: ClientArgs,
 }
 
@@ -61,20 +66,25 @@ pub struct LogoutArgs {
     client: ClientArgs,
 }
 
-pub fn login(args: LoginArgs) -> CliResult {
+/// `cloud` has the environment and the endpoints from which an `aws-iam` login gets its credentials.
+pub fn login(args: LoginArgs, cloud: &DiscoveryContext) -> CliResult {
     let client = ClientArgs {
         without_token: true,
         ..args.client.clone()
     };
-    with_client(&client, |client| log_in(client, &args))
+    with_client(&client, |client| log_in(client, &args, cloud))
 }
 
-async fn log_in(client: AgentHttpClient, args: &LoginArgs) -> CliResult {
+async fn log_in(client: AgentHttpClient, args: &LoginArgs, cloud: &DiscoveryContext) -> CliResult {
     let meta = parse_meta(&args.meta)?;
     let is_browser_login = args.kind.as_deref().unwrap_or("oidc") == "oidc";
-    let token = match &args.bearer_token_file {
-        Some(file) => {
-            let credential = read_credential(file)?;
+    let credential = match &args.bearer_token_file {
+        Some(file) => Some(Secret::new(read_credential(file)?)),
+        None => args.aws.bearer_token(cloud).await?,
+    };
+    let token = match &credential {
+        Some(credential) => {
+            let credential = credential.reveal();
             let login = json!({"AuthMethod": args.method, "BearerToken": credential, "Meta": meta});
             post(&client, "/v1/acl/login", &login).await?
         }

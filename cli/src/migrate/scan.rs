@@ -248,9 +248,9 @@ fn evaluate_responses(responses: &ConsulResponses) -> Result<Vec<MigrationFindin
     let methods: Vec<ScannedObject> = responses.read("/v1/acl/auth-methods")?;
     for method in methods.iter().filter(|method| method.r#type == "aws-iam") {
         report(
-            MigrationEffect::Missing,
+            MigrationEffect::Differs,
             format!("auth method {}", method.name),
-            "logins with AWS identities are not supported; use the types jwt, oidc or kubernetes",
+            "logins go only to its STSEndpoint, by default the global endpoint; set STSEndpoint if clients sign for a region",
         );
     }
     for (path, what) in [
@@ -566,16 +566,13 @@ mod tests {
         };
         assert_eq!(
             named(MigrationEffect::Missing),
-            [
-                "auth method aws",
-                "service-defaults/db",
-                "certificates signed by aws-pca",
-            ]
+            ["service-defaults/db", "certificates signed by aws-pca",]
         );
         assert_eq!(
             named(MigrationEffect::Differs),
             [
                 "datacenters: 2",
+                "auth method aws",
                 "cluster peerings: 1",
                 "proxy-defaults/global",
                 "sidecar proxies on this agent"

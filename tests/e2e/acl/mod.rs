@@ -1,6 +1,7 @@
 //! Access control and secrets.
 
 mod agent_tokens;
+mod aws_login;
 mod current_rights;
 mod hidden_data;
 mod login;
