@@ -173,6 +173,7 @@ const CONFIGS: Record<string, () => unknown> = {
   }),
   jwt: () => ({ JWKSURL: "", BoundAudiences: [""], ClaimMappings: { project: "project" } }),
   kubernetes: () => ({ Host: "", CACert: "", ServiceAccountJWT: "" }),
+  "aws-iam": () => ({ BoundIAMPrincipalARNs: [""], ServerIDHeaderValue: "" }),
 };
 
 export const configText = (record: RecordChanges) =>
