@@ -105,15 +105,15 @@ need_python() {
   python3 -c 'import ensurepip' 2>/dev/null || need_deb no-venv:python3-venv
 }
 
-# need_pip NAME==VERSION installs a Python package once into a separate virtual environment, and puts its program
-# on PATH.
+# need_pip NAME==VERSION [OTHER==VERSION...] installs Python packages once into a separate virtual environment, and
+# puts the program NAME on PATH.
 need_pip() {
   local python=$TOOLS_DIR/python/$1 program=${1%==*}
   if [ ! -e "$python/installed" ]; then
     need_python
     echo "installing $1 once into $TOOLS_DIR"
     python3 -m venv --clear "$python"
-    "$python/bin/pip" install --quiet --disable-pip-version-check "$1"
+    "$python/bin/pip" install --quiet --disable-pip-version-check "$@"
     touch "$python/installed"
   fi
   mkdir -p "$TOOLS_DIR/bin"
