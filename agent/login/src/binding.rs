@@ -11,9 +11,9 @@ use weft_catalog::acl::identity::TEMPLATES;
 use weft_proto::service_name::{ServiceName, parse_namespace};
 use weft_proto::v1;
 
-use crate::aws_iam::IamIdentity;
 use crate::claims::{IdentityKind, LoginClaims, ServiceAccount};
 use crate::error::LoginError;
+use crate::iam_identity::IamIdentity;
 use crate::settings::MethodSettings;
 use crate::template::{self, VariableLookup};
 

@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 use weft_catalog::filter::{self, RecordFilterError, Selectable, SelectedValue, SelectorType};
 
-use crate::aws_iam::IamIdentity;
 use crate::error::LoginError;
+use crate::iam_identity::IamIdentity;
 
 /// The verified identity of a login, against which binding rules are evaluated.
 #[derive(Clone, Debug, PartialEq, Eq)]

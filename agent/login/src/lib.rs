@@ -13,6 +13,7 @@ mod binding;
 mod claim_rules;
 mod claims;
 mod error;
+mod iam_identity;
 mod kubernetes;
 mod oidc;
 mod provider;

@@ -14,11 +14,11 @@ use weft_identity::Secret;
 use weft_identity::jwt::{KeySet, SignatureAlgorithm, VerificationKey, parse_algorithm};
 use weft_proto::v1;
 
-use crate::aws_iam::IamIdentity;
 use crate::bearer_token::check_form;
 use crate::claim_rules::ClaimRules;
 use crate::claims::{ClaimMappings, IdentityKind, ServiceAccount};
 use crate::error::LoginError;
+use crate::iam_identity::IamIdentity;
 use crate::provider::ProviderAddress;
 use reader::SettingsReader;
 

@@ -8,7 +8,7 @@
 //!
 //! See "AWS IAM auth method" in the Consul docs, and the STS and IAM API references.
 
-mod identity;
+mod principal;
 mod request;
 mod response;
 mod token;
@@ -19,13 +19,13 @@ use bytes::Bytes;
 use http::Response;
 use weft_base::Backoff;
 
-pub(crate) use identity::IamIdentity;
-pub use identity::{IamPrincipal, IamPrincipalKind};
+pub use principal::{IamPrincipal, IamPrincipalKind};
 pub use response::IamCaller;
 pub use token::{AWS_SERVER_ID_HEADER, SignedAwsRequest};
 
 use crate::claims::LoginClaims;
 use crate::error::LoginError;
+use crate::iam_identity::IamIdentity;
 use crate::provider::{ProviderAddress, ProviderConnector};
 use crate::settings::AwsIamSettings;
 use request::{AwsOperation, CheckedAwsRequest};
@@ -55,7 +55,7 @@ pub(crate) async fn verify(
     let caller = IamCaller::parse(&text).map_err(|why| settings.sts.unusable_response(&why))?;
     tracing::debug!(aws.arn = caller.arn, "AWS identified the signer of a login");
     let principal = IamPrincipal::parse(&caller.arn).map_err(untrusted)?;
-    let mut identity = IamIdentity::new(&caller, &principal);
+    let mut identity = IamIdentity::new(&principal.name, caller.entity_id(), &caller.account);
     let mut arn = principal.canonical_arn();
 
     if let Some(request) = entity_request {
@@ -69,7 +69,7 @@ pub(crate) async fn verify(
                 entity.arn, caller.arn
             )));
         }
-        identity.add_details(&entity, &settings.entity_tags);
+        identity.add_details(&entity.path, &entity.tags, &settings.entity_tags);
         arn = entity.arn;
     }
     if !settings.trusts(&arn) {

@@ -4,24 +4,6 @@ use std::collections::BTreeMap;
 
 use weft_catalog::filter::{Selectable, SelectedValue, SelectorType};
 
-use super::response::{IamCaller, IamEntity};
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum IamPrincipalKind {
-    Role,
-    User,
-}
-
-/// The role or user that an ARN from `sts:GetCallerIdentity` names.
-#[derive(Debug)]
-pub struct IamPrincipal {
-    pub kind: IamPrincipalKind,
-    pub name: String,
-    /// `aws`, or another partition such as `aws-cn`.
-    pub partition: String,
-    account: String,
-}
-
 /// A verified role or user.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct IamIdentity {
@@ -34,50 +16,12 @@ pub(crate) struct IamIdentity {
     tags: BTreeMap<String, String>,
 }
 
-impl IamPrincipal {
-    /// Fails for other principals, such as an account's root user or a federated user.
-    pub fn parse(arn: &str) -> Result<Self, String> {
-        let unsupported = || format!("{arn} is neither an IAM role nor an IAM user");
-        let parts: Vec<&str> = arn.split(':').collect();
-        let ["arn", partition, "iam" | "sts", _, account, resource] = parts[..] else {
-            return Err(unsupported());
-        };
-        let segments: Vec<&str> = resource.split('/').collect();
-        let (kind, name) = match segments[..] {
-            ["assumed-role", name, _] | ["role", .., name] => (IamPrincipalKind::Role, name),
-            ["user", .., name] => (IamPrincipalKind::User, name),
-            _ => return Err(unsupported()),
-        };
-        if [partition, account, name].contains(&"") {
-            return Err(unsupported());
-        }
-        Ok(Self {
-            kind,
-            name: name.to_owned(),
-            partition: partition.to_owned(),
-            account: account.to_owned(),
-        })
-    }
-
-    /// Returns the ARN without a path or session name. STS does not report the path of a role.
-    pub(super) fn canonical_arn(&self) -> String {
-        let kind = match self.kind {
-            IamPrincipalKind::Role => "role",
-            IamPrincipalKind::User => "user",
-        };
-        format!(
-            "arn:{}:iam::{}:{kind}/{}",
-            self.partition, self.account, self.name
-        )
-    }
-}
-
 impl IamIdentity {
-    pub(super) fn new(caller: &IamCaller, principal: &IamPrincipal) -> Self {
+    pub(crate) fn new(name: &str, id: &str, account: &str) -> Self {
         Self {
-            name: principal.name.clone(),
-            id: caller.entity_id().to_owned(),
-            account: caller.account.clone(),
+            name: name.to_owned(),
+            id: id.to_owned(),
+            account: account.to_owned(),
             ..Self::default()
         }
     }
@@ -92,10 +36,16 @@ impl IamIdentity {
         }
     }
 
-    pub(super) fn add_details(&mut self, entity: &IamEntity, tags: &[String]) {
-        self.path = Some(entity.path.clone());
-        for tag in tags {
-            let value = entity.tags.get(tag).cloned().unwrap_or_default();
+    /// Adds the path, and those of the tags whose names are `listed`.
+    pub(crate) fn add_details(
+        &mut self,
+        path: &str,
+        tags: &BTreeMap<String, String>,
+        listed: &[String],
+    ) {
+        self.path = Some(path.to_owned());
+        for tag in listed {
+            let value = tags.get(tag).cloned().unwrap_or_default();
             self.tags.insert(tag.clone(), value);
         }
     }
