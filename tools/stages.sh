@@ -11,7 +11,7 @@ IDLE=(rustdoc)
 # containers, which together get only the CPU share of a single competing process.
 ALONE=(privileged try_busybox kubernetes demo containers compose)
 # These stages run in parallel, the longest first.
-OTHERS=(packages ui migrate credentials handover differential hashicorp observability clients diagnosis traffic conversations docs explain mesh application installer runner powercut)
+OTHERS=(packages ui migrate credentials handover differential hashicorp observability clients diagnosis traffic conversations docs explain mesh application aws installer runner powercut)
 SYSTEM=("${ALONE[@]}" "${OTHERS[@]}" "${IDLE[@]}")
 
 # The stages in LONG_ALONE run one at a time, because they saturate the CPU or check time limits.
@@ -70,6 +70,7 @@ need_ui_packages() {
 }
 
 RUFF=ruff==0.17.8
+MOTO=moto==5.2.5
 TERRAFORM_PROVIDER=2.23.0
 
 need_nomad() {
@@ -150,6 +151,9 @@ install_for() {
     credentials | revocations)
       need_deb python3:python3
       need_namespaces ;;
+    aws)
+      need_namespaces
+      need_pip "$MOTO" boto3==1.44.5 flask==3.1.3 flask-cors==6.0.5 ;;
     explain) need_deb python3:python3 ;;
     diagnosis | diagnoses | findings)
       need_deb python3:python3 openssl:openssl nft:nftables faketime:faketime "$FAKETIME"
@@ -316,6 +320,10 @@ stage_runner() {
 
 stage_application() {
   python_test application "$WEFT"
+}
+
+stage_aws() {
+  "$TOOLS_DIR/python/$MOTO/bin/python" -B -m tests.python.aws "$WEFT"
 }
 
 journey_docs() {

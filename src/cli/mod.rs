@@ -347,7 +347,9 @@ fn run_command(verb: TopLevelCommand, program: ProgramName) -> CliResult {
         TopLevelCommand::Kv(args) => kv::run(args),
         TopLevelCommand::Leave(args) => leave::run(args),
         TopLevelCommand::Lock(args) => lock::run(args),
-        TopLevelCommand::Login(args) => login::login(args),
+        TopLevelCommand::Login(args) => {
+            login::login(args, &weft_agent::cloud_join::system_context())
+        }
         TopLevelCommand::Logout(args) => login::logout(args),
         TopLevelCommand::Machine(args) => machine::run(args),
         TopLevelCommand::Maint(args) => maint::run(args),
