@@ -143,6 +143,8 @@ pub struct ServerConfig {
     pub acl: ServerAclConfig,
     /// Whether the CA signs certificates for the ports of client agents (`auto_encrypt.allow_tls`).
     pub auto_encrypt: bool,
+    /// Whether calls that match no intention are allowed (`default_intention_policy`). Sent to agentless sidecars.
+    pub intentions_allow_by_default: bool,
     /// Seed of this server's random number generators.
     pub seed: u64,
 }
@@ -183,6 +185,7 @@ pub(crate) fn for_tests() -> ServerConfig {
         upgrade_finalize_after: Duration::from_hours(168),
         awaits_restore: false,
         auto_encrypt: false,
+        intentions_allow_by_default: false,
         acl: ServerAclConfig {
             enabled: false,
             readable_secrets: None,

@@ -6,8 +6,8 @@
 //! input, serve HTTP or DNS, or run health checks.
 //!
 //! The modules form layers. A module imports only modules from its own layer or from layers listed above it:
-//! * `error`, `time`, `command_kinds`, `check_limits`, `disk_reserve`, `canary_metrics`: errors, clocks, and checks
-//!   and metrics that need no other module
+//! * `error`, `time`, `command_kinds`, `check_limits`, `disk_reserve`, `canary_metrics`, `sidecar_protocol`: errors,
+//!   clocks, and checks, metrics and messages that need no other module
 //! * `observation`, `changes`: diagnostic reports from agents, and the history of catalog changes
 //! * `state_machine::published`, `token_permissions`, `read_index_rounds`, `subscribe`: the latest state for readers,
 //!   token permissions, batched ReadIndex requests, and state streams to client agents
@@ -37,6 +37,8 @@
 //!   `leader::autopilot` promotes learners to voters.
 //! * Client agents: `AgentAdmission` checks that an agent belongs to this cluster, `AgentAccess` authorizes its
 //!   registrations, and `permitted_schema` limits its views.
+//! * Agentless sidecars: `SidecarConnection` restricts their requests and grants their leases, and `leader::sidecars`
+//!   removes the nodes and tokens of expired leases (ADR 77).
 //! * Failed members: `leader::reconcile` writes the `serfHealth` check once `FailureGrace` allows the write.
 //! * Sessions: `ClusterTime` is the clock for TTLs and lock-delays, and `leader::sessions` invalidates expired
 //!   sessions.
@@ -83,6 +85,7 @@ mod rpc;
 mod sealed_secrets;
 mod server;
 mod server_core;
+pub mod sidecar_protocol;
 pub mod simulation;
 mod snapshot;
 mod start;

@@ -64,6 +64,7 @@ pub(crate) struct ServerMetrics {
     agent_connections: Gauge,
     agent_calls: Family<AgentCallLabel, Counter>,
     lease_reads: Family<LeaseReadLabel, Counter>,
+    sidecar_leases: Family<SidecarLeaseLabel, Counter>,
 }
 
 /// Outcome of a read that tried to use the leader lease.
@@ -82,6 +83,11 @@ struct LeaseReadLabel {
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 struct AgentCallLabel {
     kind: &'static str,
+}
+
+#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
+struct SidecarLeaseLabel {
+    event: &'static str,
 }
 
 /// Guard that decrements the agent connection gauge on drop.
@@ -158,6 +164,11 @@ impl ServerMetrics {
             self.agent_calls.clone(),
         );
         registry.register(
+            "weft_server_sidecar_leases",
+            "Leases of agentless sidecars, by event: acquired, released, expired",
+            self.sidecar_leases.clone(),
+        );
+        registry.register(
             "weft_server_lease_reads",
             "Leader: default reads with performance.lease_reads, by outcome: answered, or expired (others had to confirm)",
             self.lease_reads.clone(),
@@ -186,6 +197,12 @@ impl ServerMetrics {
     pub(crate) fn agent_call(&self, kind: &'static str) {
         self.agent_calls
             .get_or_create(&AgentCallLabel { kind })
+            .inc();
+    }
+
+    pub(crate) fn sidecar_lease(&self, event: &'static str) {
+        self.sidecar_leases
+            .get_or_create(&SidecarLeaseLabel { event })
             .inc();
     }
 

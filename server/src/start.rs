@@ -234,12 +234,13 @@ impl Server {
         let general = tokio::runtime::Handle::current();
         let agents = parts.agents.clone();
         let views = self.subscriptions();
-        let agents = move |stream, greeting, refused: futures::future::BoxFuture<'static, ()>| {
-            let served = agents::serve(agents.clone(), views.clone(), stream, greeting);
-            general.spawn(async move {
-                tokio::select! { () = served => {}, () = refused => {} }
-            });
-        };
+        let agents =
+            move |stream, greeting, kind, refused: futures::future::BoxFuture<'static, ()>| {
+                let served = agents::serve(agents.clone(), views.clone(), stream, greeting, kind);
+                general.spawn(async move {
+                    tokio::select! { () = served => {}, () = refused => {} }
+                });
+            };
         let general = tokio::runtime::Handle::current();
         let parts = parts.clone();
         let enrol = move |stream| {

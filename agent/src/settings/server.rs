@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use weft_catalog::intention::DefaultPolicy;
 use weft_config::{RuntimeConfig, runtime};
 use weft_server::subscribe::SubscribeLimits;
 use weft_server::{BootstrapMode, RaftLogBackend, ServerConfig};
@@ -60,6 +61,7 @@ pub(crate) fn server_config(config: &RuntimeConfig, id: &str, seed: u64) -> Serv
         awaits_restore: config.autopilot.await_restore,
         acl: server_acl(config),
         auto_encrypt: config.tls.auto_encrypt == weft_config::runtime::AutoEncryptRole::Server,
+        intentions_allow_by_default: config.default_intention_policy == DefaultPolicy::Allow,
         seed,
     }
 }

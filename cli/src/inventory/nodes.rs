@@ -14,6 +14,9 @@ const MAINTENANCE_CHECK: &str = "_node_maintenance";
 /// The service that every server registers.
 const SERVER_SERVICE: &str = "consul";
 
+/// Key of the metadata that marks the node of an agentless sidecar.
+const SIDECAR_META: &str = "weft-sidecar";
+
 /// Health of a node, ordered from best to worst. Service checks are not considered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -48,7 +51,7 @@ pub(crate) struct NodeSummary {
     #[serde(rename = "ID")]
     pub(crate) id: String,
     pub(crate) address: String,
-    /// `server`, `client`, or `external` for a node without an agent.
+    /// `server`, `client`, `sidecar`, or `external` for a node without an agent.
     pub(crate) role: &'static str,
     pub(crate) status: NodeCondition,
     /// Name and output of the worst check, or `None` if all checks pass.
@@ -103,15 +106,22 @@ fn summarize_node(node: &NodeHealthEntry, version: Option<&str>) -> NodeSummary 
         "server"
     } else if checks.clone().any(|check| check.check_id == AGENT_CHECK) {
         "client"
+    } else if node.node.meta.contains_key(SIDECAR_META) {
+        "sidecar"
     } else {
         "external"
+    };
+    // The node of a sidecar needs no check, because the node exists only while the sidecar renews its lease.
+    let without_checks = match role {
+        "sidecar" => NodeCondition::Healthy,
+        _ => NodeCondition::Unchecked,
     };
     NodeSummary {
         name: node.node.node.clone(),
         id: node.node.id.clone(),
         address: node.node.address.clone(),
         role,
-        status: worst.map_or(NodeCondition::Unchecked, |(condition, _)| condition),
+        status: worst.map_or(without_checks, |(condition, _)| condition),
         problem: worst
             .filter(|(condition, _)| *condition != NodeCondition::Healthy)
             .map(|(_, check)| describe_check(check)),

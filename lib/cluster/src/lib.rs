@@ -22,6 +22,7 @@ mod peering;
 pub mod query_failover;
 mod registration_rights;
 mod relay;
+pub mod sidecar_node;
 mod token_directory;
 
 pub use audit::{AuditEvent, AuditSink};

@@ -6,6 +6,9 @@
 mod isolation;
 mod rows;
 mod shared_requests;
+mod sidecar;
+#[cfg(test)]
+mod sidecar_tests;
 #[cfg(test)]
 mod tests;
 
@@ -40,8 +43,9 @@ use crate::observation::ObservationStore;
 use crate::server_core::{LEADER_WAIT_LIMIT, ServerCore};
 use crate::subscribe::Subscriptions;
 use crate::token_permissions::TokenDelegation;
-use crate::transport::PermittedConnection;
+use crate::transport::{AgentKind, PermittedConnection};
 use isolation::IsolationMonitor;
+use sidecar::SidecarConnection;
 
 /// Maximum number of concurrent streams per agent. The effective limits are `limits.rpc_max_calls` on the agent and
 /// `limits.http_max_blocking_queries` on this server.
@@ -119,19 +123,40 @@ impl AgentEndpoint {
     }
 }
 
-/// Serves one client agent until it disconnects or the server stops.
+/// Serves one client agent or sidecar until it disconnects or the server stops.
 pub(crate) async fn serve(
     endpoint: Arc<AgentEndpoint>,
     views: Subscriptions,
     stream: PermittedConnection,
     greeting: v1::AgentGreeting,
+    kind: AgentKind,
 ) {
     let from = stream.from();
     tracing::debug!(peer.addr = %from, node.name = %greeting.node_name, "a client agent connected");
     let _open = endpoint.server.metrics.agent_connected();
     let _serving = endpoint.server.serving.subscribe();
     let mut stopped = endpoint.server.stop.subscribe();
-    let stop = async move { drop(stopped.wait_for(|stopped| *stopped).await) };
+    let sidecar = (kind == AgentKind::Sidecar).then(|| {
+        Arc::new(SidecarConnection {
+            endpoint: endpoint.clone(),
+            node_name: greeting.node_name.clone(),
+            node_id: greeting.node_id,
+            token: greeting.token,
+        })
+    });
+    let checked = sidecar.clone();
+    let stop = async move {
+        let stopped = async { drop(stopped.wait_for(|stopped| *stopped).await) };
+        match checked {
+            Some(sidecar) => {
+                tokio::select! { () = stopped => {}, () = sidecar.until_unauthorized() => {} }
+            }
+            None => stopped.await,
+        }
+    };
+    let streams_max = sidecar
+        .as_ref()
+        .map_or(STREAMS_MAX, |_| sidecar::STREAMS_MAX);
     let is_remote =
         !greeting.origin.is_empty() && greeting.origin != endpoint.server.config.datacenter;
     let delegation = greeting
@@ -148,6 +173,7 @@ pub(crate) async fn serve(
         endpoint: endpoint.clone(),
         node: greeting.node_name,
         address: from,
+        sidecar: sidecar.clone(),
     })
     .max_decoding_message_size(MESSAGE_MAX_BYTES)
     .max_encoding_message_size(MESSAGE_MAX_BYTES);
@@ -156,6 +182,7 @@ pub(crate) async fn serve(
         let grpc = grpc.clone();
         let views = views.clone();
         let endpoint = endpoint.clone();
+        let sidecar = sidecar.clone();
         let hold = take_hold_header(request.headers_mut());
         // The CA records the node that requested each leaf, so the node name must be the authenticated name.
         if let Some(node) = own_node
@@ -165,6 +192,11 @@ pub(crate) async fn serve(
             request.headers_mut().insert(NODE_HEADER, node.clone());
         }
         LEADER_WAIT_LIMIT.scope(hold.unwrap_or(Duration::MAX), async move {
+            if let Some(sidecar) = sidecar
+                && let Some(response) = Box::pin(sidecar.intercept(&mut request)).await
+            {
+                return Ok(response);
+            }
             if request.uri().path().starts_with("/weft.v1.Views/") {
                 endpoint.server.metrics.agent_call("views");
                 return views.oneshot(request).await;
@@ -192,7 +224,7 @@ pub(crate) async fn serve(
         .timer(TokioTimer::new())
         .keep_alive_interval(PING_AFTER)
         .keep_alive_timeout(PING_AFTER)
-        .max_concurrent_streams(STREAMS_MAX)
+        .max_concurrent_streams(streams_max)
         .max_pending_accept_reset_streams(RESETS_AT_ONCE_MAX)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
@@ -287,6 +319,8 @@ struct AgentRpcService {
     /// Node name of the agent.
     node: String,
     address: SocketAddr,
+    /// Set if the agent is an agentless sidecar.
+    sidecar: Option<Arc<SidecarConnection>>,
 }
 
 #[tonic::async_trait]
@@ -318,8 +352,15 @@ impl v1::agents_server::Agents for AgentRpcService {
             node: &self.node,
             address: Some(self.address.ip()),
         };
-        let access = &self.endpoint.access;
-        let result = match access.register(command, &request.token, agent).await {
+        let registering = async {
+            let command = match &self.sidecar {
+                Some(sidecar) => sidecar.confine(command).await?,
+                None => sidecar::protect_sidecars(&self.endpoint, command, &request.token)?,
+            };
+            let access = &self.endpoint.access;
+            access.register(command, &request.token, agent).await
+        };
+        let result = match registering.await {
             Ok(outcome) => v1::write_reply::Result::Outcome(outcome.encode_to_vec().into()),
             // Registration is idempotent, so the agent can safely retry on another server.
             Err(WriteFailure::NoLeader) if caller_retries_elsewhere() => return Err(no_leader()),

@@ -11,6 +11,7 @@ use crate::server::Server;
 
 fn agent(server: &Server) -> AgentRpcService {
     AgentRpcService {
+        sidecar: None,
         endpoint: server.parts.agents.clone(),
         node: "n1".into(),
         address: SocketAddr::from(([10, 0, 0, 1], 4000)),

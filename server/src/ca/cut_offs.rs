@@ -124,7 +124,10 @@ impl CertificateAuthority {
             .members
             .iter()
             .any(|member| member.peer.name == sign.caller);
-        if is_server || self.server.state().cluster_version() < CREDENTIALS_MIN_VERSION {
+        let state = self.server.state();
+        // Every start of a sidecar creates a new node, so records for sidecars would displace the records of machines.
+        let is_sidecar = weft_cluster::sidecar_node::is_registered(&state, &sign.caller);
+        if is_server || is_sidecar || state.cluster_version() < CREDENTIALS_MIN_VERSION {
             return Ok(());
         }
         let issued = v1::LeafIssued {

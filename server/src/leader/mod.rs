@@ -18,6 +18,7 @@ mod real_time;
 pub(crate) mod reconcile;
 mod revocations;
 pub(crate) mod sessions;
+mod sidecars;
 mod tombstones;
 
 use std::sync::Arc;
@@ -96,6 +97,7 @@ async fn duties(
         crate::upgrade::run(server),
         reconcile::run(server),
         sessions::run(server),
+        sidecars::run(server),
         real_time::run(server),
         tombstones::run(server),
         abandoned_restores::run(server),

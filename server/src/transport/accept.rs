@@ -22,10 +22,10 @@ use weft_proto::v1;
 use super::connection_limit::{AddressPermit, ConnectionsByAddress, MaxConns, PermittedConnection};
 use super::movable_socket::{MovableSocket, SocketMove};
 use super::{
-    AGENT, DETOUR, ENROL, RAFT, RPC, RPC_DETOUR, RpcTls, ServerPortConnection, ServerTransport,
-    TLS_HANDSHAKE, datacenters, detour, greeting, prepare,
+    AGENT, DETOUR, ENROL, RAFT, RPC, RPC_DETOUR, RpcTls, SIDECAR, ServerPortConnection,
+    ServerTransport, TLS_HANDSHAKE, datacenters, detour, greeting, prepare,
 };
-use super::{AgentAdmission, AgentCredential};
+use super::{AgentAdmission, AgentCredential, AgentKind};
 
 /// Accepts connections on the server port and dispatches them by protocol.
 pub(crate) struct ServerPortAcceptor {
@@ -83,7 +83,7 @@ impl ServerPortAcceptor {
         self,
         raft: impl Fn(ServerPortConnection) + Clone + Send + 'static,
         rpc: mpsc::Sender<io::Result<PermittedConnection>>,
-        agents: impl Fn(PermittedConnection, v1::AgentGreeting, BoxFuture<'static, ()>)
+        agents: impl Fn(PermittedConnection, v1::AgentGreeting, AgentKind, BoxFuture<'static, ()>)
         + Clone
         + Send
         + 'static,
@@ -159,10 +159,20 @@ impl ServerPortAcceptor {
                             ConnectionKind::Rpc => drop(rpc.send(Ok(permitted)).await),
                             ConnectionKind::Agent(greeting, credential) => {
                                 let refused = admission.until_refused(greeting.clone(), credential);
-                                agents(permitted, greeting, Box::pin(refused));
+                                agents(permitted, greeting, AgentKind::Full, Box::pin(refused));
+                            }
+                            ConnectionKind::Sidecar(greeting) => {
+                                let refused = admission
+                                    .until_refused(greeting.clone(), AgentCredential::NotRequired);
+                                agents(permitted, greeting, AgentKind::Sidecar, Box::pin(refused));
                             }
                             ConnectionKind::RemoteServer(greeting) => {
-                                agents(permitted, greeting, Box::pin(std::future::pending()));
+                                agents(
+                                    permitted,
+                                    greeting,
+                                    AgentKind::Full,
+                                    Box::pin(std::future::pending()),
+                                );
                             }
                             ConnectionKind::Datacenter(mut greeting, credential) => {
                                 greeting.delegated_token =
@@ -206,6 +216,7 @@ enum ConnectionKind {
     Raft,
     Rpc,
     Agent(v1::AgentGreeting, AgentCredential),
+    Sidecar(v1::AgentGreeting),
     /// A server of another datacenter, connecting for itself or on behalf of an agent.
     RemoteServer(v1::AgentGreeting),
     /// A local agent to be forwarded to a server of another datacenter.
@@ -246,7 +257,7 @@ async fn identify_protocol(
             (accepted.stream, accepted.not_a_server)
         }
         (Some(tls), false) if tls.required() => {
-            if first[0] == AGENT {
+            if matches!(first[0], AGENT | SIDECAR) {
                 greeting::refuse_greeting(&mut tcp, "rpc.tls_required", CLEAR_TEXT).await;
             }
             return Err(refuse(CLEAR_TEXT));
@@ -281,6 +292,11 @@ async fn identify_protocol(
                 ConnectionKind::RemoteServer(greeting)
             };
             return Ok((kind, stream));
+        }
+        SIDECAR => {
+            let refusal = |greeting: &v1::AgentGreeting| admission.sidecar_refusal(greeting);
+            let greeting = greeting::accept_sidecar_greeting(&mut stream, us, refusal).await?;
+            return Ok((ConnectionKind::Sidecar(greeting), stream));
         }
         other => {
             return Err(refuse(&format!(
@@ -424,7 +440,7 @@ mod tests {
             )
         };
         let (rpc, _rpc) = mpsc::channel(1);
-        raft.spawn(acceptor.run(|_| {}, rpc, |_, _, _| {}, |_| {}, std::future::pending()));
+        raft.spawn(acceptor.run(|_| {}, rpc, |_, _, _, _| {}, |_| {}, std::future::pending()));
         let thread_of = |runtime: &tokio::runtime::Runtime| {
             let asking = runtime.spawn(async { std::thread::current().id() });
             runtime.block_on(asking).unwrap()

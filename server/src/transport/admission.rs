@@ -11,6 +11,7 @@ use weft_base::ShellCommand;
 use weft_catalog::acl::{AclAccess, AclResource};
 use weft_catalog::revocation::{CREDENTIALS_MIN_VERSION, CertificateRefusal, MachineCertificate};
 use weft_catalog::{CatalogState, TableTopic, TopicSet, WatchTopic};
+use weft_cluster::sidecar_node;
 use weft_proto::clock::Clock;
 use weft_proto::v1;
 
@@ -43,6 +44,15 @@ pub enum AgentCredential {
     },
     /// The ACL token in the agent's greeting, which must have write access to the agent's node (`auto_encrypt`).
     Token,
+}
+
+/// The kind of program at the other end of an admitted connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum AgentKind {
+    /// A client agent, or a server of another datacenter.
+    Full,
+    /// An agentless sidecar, whose requests are restricted.
+    Sidecar,
 }
 
 /// Decides whether to admit a client agent, based on the latest state.
@@ -106,6 +116,20 @@ impl AgentAdmission {
         // The node name in the greeting is unauthenticated, but it is the only name available for this agent.
         let node = &greeting.node_name;
         state.is_revoked(node, key_hash).then(|| revoked(node))
+    }
+
+    /// Returns the reason id and error message if a sidecar must be rejected. Its token is checked for each request,
+    /// because a sidecar that logs in has no token yet.
+    pub(super) fn sidecar_refusal(
+        &self,
+        greeting: &v1::AgentGreeting,
+    ) -> Option<(&'static str, String)> {
+        let node = &greeting.node_name;
+        if !sidecar_node::is_name_of(node, &greeting.node_id) {
+            let text = format!("the node {node:?} does not belong to this sidecar");
+            return Some((WRONG_NODE_REASON, text));
+        }
+        self.refusal(greeting, &AgentCredential::NotRequired)
     }
 
     fn machine_refusal(

@@ -105,6 +105,36 @@ pub(crate) async fn accept_greeting<S: AsyncRead + AsyncWrite + Unpin>(
     Err(io::Error::new(io::ErrorKind::InvalidData, text))
 }
 
+/// Like [`accept_greeting`], but for an agentless sidecar. Replaces the sidecar's secret with its node ID, and drops the
+/// fields that concern other datacenters.
+pub(super) async fn accept_sidecar_greeting<S: AsyncRead + AsyncWrite + Unpin>(
+    stream: &mut S,
+    us: &v1::AgentWelcome,
+    refusal: impl Fn(&v1::AgentGreeting) -> Option<(&'static str, String)>,
+) -> io::Result<v1::AgentGreeting> {
+    let sent: v1::AgentGreeting = read(stream).await?;
+    let greeting = v1::AgentGreeting {
+        datacenter: sent.datacenter,
+        node_name: sent.node_name,
+        node_id: crate::sidecar_protocol::node_id(&sent.node_id),
+        token: sent.token,
+        ..v1::AgentGreeting::default()
+    };
+    let wrong_datacenter = (greeting.datacenter != us.datacenter).then(|| {
+        let text = format!(
+            "the server {:?} belongs to datacenter {:?}, but the sidecar belongs to {:?}",
+            us.node_name, us.datacenter, greeting.datacenter
+        );
+        ("rpc.wrong_datacenter", text)
+    });
+    if let Some((reason, text)) = wrong_datacenter.or_else(|| refusal(&greeting)) {
+        refuse_greeting(stream, reason, &text).await;
+        return Err(io::Error::new(io::ErrorKind::InvalidData, text));
+    }
+    write(stream, us).await?;
+    Ok(greeting)
+}
+
 /// Sends a remote server's welcome to the agent, which completes the agent's greeting.
 pub(crate) async fn send_welcome<S: AsyncWrite + Unpin>(
     stream: &mut S,

@@ -25,8 +25,8 @@ use tokio::net::TcpStream;
 use weft_proto::v1;
 use weft_raft::{Peer, RaftDialer, RaftId, RaftStream};
 
-pub(crate) use admission::AgentAdmission;
 pub use admission::{AGENT_TOKEN_REASON, AgentCredential, REVOKED_REASON, WRONG_NODE_REASON};
+pub(crate) use admission::{AgentAdmission, AgentKind};
 pub(crate) use connection_limit::{
     AddressPermit, ConnectionsByAddress, MaxConns, PermittedConnection,
 };
@@ -48,6 +48,8 @@ const ENROL: u8 = 0x04;
 const DETOUR: u8 = 0x05;
 /// Like [`DETOUR`], but for an [`RPC`] connection. Older versions reject it.
 const RPC_DETOUR: u8 = 0x06;
+/// Protocol byte for agentless sidecars, followed by a greeting and then HTTP/2, like [`AGENT`].
+const SIDECAR: u8 = 0x07;
 /// First byte of a TLS handshake record (RFC 8446 §5.1). Used to distinguish TLS clients from plaintext clients.
 const TLS_HANDSHAKE: u8 = 0x16;
 
@@ -162,10 +164,29 @@ impl ServerTransport {
         address: &str,
         greeting: &v1::AgentGreeting,
     ) -> io::Result<(ServerPortConnection, v1::AgentWelcome)> {
+        self.dial_and_greet(address, AGENT, greeting).await
+    }
+
+    /// Like [`Self::dial_agent`], but for an agentless sidecar. `greeting.node_id` contains the secret from which the
+    /// server derives the node ID.
+    pub async fn dial_sidecar(
+        &self,
+        address: &str,
+        greeting: &v1::AgentGreeting,
+    ) -> io::Result<(ServerPortConnection, v1::AgentWelcome)> {
+        self.dial_and_greet(address, SIDECAR, greeting).await
+    }
+
+    async fn dial_and_greet(
+        &self,
+        address: &str,
+        kind: u8,
+        greeting: &v1::AgentGreeting,
+    ) -> io::Result<(ServerPortConnection, v1::AgentWelcome)> {
         let dialing = async {
             let tcp = connect(address).await?;
             detect_dead_peer_soon(&tcp, TCP_USER_TIMEOUT)?;
-            greet(self.with_tls(tcp).await?, greeting).await
+            greet(self.with_tls(tcp).await?, kind, greeting).await
         };
         dial_with_timeout(self.timeout, address, dialing).await
     }
@@ -186,7 +207,7 @@ impl ServerTransport {
                 }
                 _ => Box::new(tcp),
             };
-            greet(stream, greeting).await
+            greet(stream, AGENT, greeting).await
         };
         dial_with_timeout(self.timeout, address, dialing).await
     }
@@ -223,12 +244,13 @@ impl ServerTransport {
     }
 }
 
-/// Sends the agent protocol byte and the greeting, and returns the server's welcome.
+/// Sends the protocol byte and the greeting, and returns the server's welcome.
 async fn greet(
     mut stream: ServerPortConnection,
+    kind: u8,
     greeting: &v1::AgentGreeting,
 ) -> io::Result<(ServerPortConnection, v1::AgentWelcome)> {
-    stream.write_all(&[AGENT]).await?;
+    stream.write_all(&[kind]).await?;
     stream.flush().await?;
     let welcome = greeting::send_greeting(&mut stream, greeting).await?;
     Ok((stream, welcome))

@@ -7,13 +7,15 @@
 
 use weft_catalog::acl::{AclAccess, AclResource};
 use weft_catalog::{ReadTrace, StateReader, mesh};
+use weft_cluster::sidecar_node;
 use weft_proto::v1;
 
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 
 /// Checks the permissions for a registration. No node permission is required if the node is unchanged, so
-/// `service:write` alone is sufficient to register a service.
+/// `service:write` alone is sufficient to register a service. The node of an agentless sidecar always requires the
+/// node permission, because the service's other instances must not change that sidecar's instance.
 pub(crate) async fn authorize_register(
     call: &ApiCall,
     register: &v1::Register,
@@ -27,7 +29,9 @@ pub(crate) async fn authorize_register(
     let nameless = v1::Node::default();
     let node = register.node.as_ref().unwrap_or(&nameless);
     let stored = reader.node(&node.name).rows;
-    if stored.is_none_or(|stored| !register.skip_node_update && changes(stored, node)) {
+    if stored.is_none_or(|stored| {
+        sidecar_node::is_sidecar(stored) || !register.skip_node_update && changes(stored, node)
+    }) {
         write(call, AclResource::Node, &node.name)?;
         // The node ID may belong to a node with a different name, which this registration would remove.
         if let Some(renamed) = reader.txn_node(node) {
@@ -116,6 +120,9 @@ pub(crate) async fn authorize_deregister(
     let state = call.state_for_permissions().await?;
     let trace = ReadTrace::off();
     let reader = state.read(&trace);
+    if sidecar_node::is_registered(&state, node) {
+        return write(call, AclResource::Node, node);
+    }
     if !deregister.service_id.is_empty() {
         return write_service(call, &reader, node, &deregister.service_id);
     }

@@ -320,12 +320,15 @@ fn required_resources(reader: &StateReader<'_>, op: &v1::TxnOp) -> Vec<(AclResou
             names.extend(mesh::destination(&wanted).filter(|_| creates_or_replaces(op.verb)));
             let mut required_resources: Vec<_> = write(AclResource::Service, names);
             required_resources.extend(needs_mesh.then(|| (AclResource::Mesh, String::new())));
+            required_resources.extend(sidecar_owner(reader, op.verb, &op.node));
             required_resources
         }
         Some(Op::Check(op)) => {
             let wanted = op.check.clone().unwrap_or_default();
             let stored = reader.txn_check(&wanted).map(|row| check_owner(row));
-            changed(op.verb, stored, new_check_owner(reader, &wanted))
+            let mut required_resources = changed(op.verb, stored, new_check_owner(reader, &wanted));
+            required_resources.extend(sidecar_owner(reader, op.verb, &wanted.node));
+            required_resources
         }
         Some(Op::Session(op)) => {
             let id = op.session.as_ref().map_or("", |session| &session.id);
@@ -337,6 +340,14 @@ fn required_resources(reader: &StateReader<'_>, op: &v1::TxnOp) -> Vec<(AclResou
         // An empty operation fails anyway, and KV operations are checked by [`require_key`].
         Some(Op::Kv(_)) | None => Vec::new(),
     }
+}
+
+/// Returns the node if the verb changes a row of an agentless sidecar, which the service's other instances must not do.
+fn sidecar_owner(reader: &StateReader<'_>, verb: i32, node: &str) -> Option<(AclResource, String)> {
+    let node = reader.node(node).rows?;
+    let is_write = verb != i32::from(v1::CatalogVerb::Get);
+    (is_write && weft_cluster::sidecar_node::is_sidecar(node))
+        .then(|| (AclResource::Node, node.name.clone()))
 }
 
 /// Returns the names to check for write access: the stored name if the row exists, and the requested name if the row is

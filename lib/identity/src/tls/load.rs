@@ -199,7 +199,9 @@ fn roots(material: &TlsSettings, now: i64) -> Result<Option<LoadedRoots>, TlsErr
                 .map(|file| ("ca_path", file)),
         );
     }
-    if files.is_empty() {
+    // For a node with a certificate, `added_roots` only extends the configured files.
+    let has_own_roots = material.cert_file.is_none() && !material.added_roots.is_empty();
+    if files.is_empty() && !has_own_roots {
         return Ok(None);
     }
     let mut store = RootCertStore::empty();

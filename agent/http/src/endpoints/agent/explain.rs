@@ -582,7 +582,7 @@ async fn observe_until(
     }
 }
 
-/// Returns `true` if gossip considers the node's agent alive.
+/// Returns `true` if gossip considers the node's agent alive, or if the node belongs to a sidecar that holds a lease.
 fn is_alive(call: &ApiCall, node: &str) -> bool {
     let state = call.api.deps.backend.state();
     let trace = ReadTrace::off();
@@ -590,6 +590,7 @@ fn is_alive(call: &ApiCall, node: &str) -> bool {
     checks
         .iter()
         .any(|check| check.id == "serfHealth" && check.status == "passing")
+        || weft_cluster::sidecar_node::is_registered(&state, node)
 }
 
 /// Returns the upstream name that the proxies of `source` use for `destination`, which may be a service in another
