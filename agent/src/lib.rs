@@ -8,10 +8,12 @@
 //! * Server certificates: `ServerIdentity` manages the files, and `ClusterCaManager` replaces their CA (ADR 60).
 //! * Other datacenters: `DatacenterLinks` finds them in the WAN pool. In a secondary datacenter, `PrimaryFollower`
 //!   replicates the data that all datacenters share.
+//! * Agentless sidecars: `agentless::run` starts the client role, checks, DNS and one proxy without gossip (ADR 77).
 //! * Diagnostics: `ObservationReporter` sends this agent's observations to the servers.
 
 mod activation;
 mod agent;
+pub mod agentless;
 mod auto_encrypt;
 mod auto_reload;
 pub mod cloud_join;

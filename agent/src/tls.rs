@@ -383,6 +383,22 @@ fn tls_material(
     settings
 }
 
+/// Returns the TLS layer for a client of the server port that has no certificate, and trusts the CAs in `settings`.
+pub(crate) fn without_certificate(
+    settings: TlsSettings,
+    limit: Duration,
+    clock: Arc<dyn Clock>,
+) -> Result<Arc<dyn RpcTls>, weft_identity::tls::TlsError> {
+    Ok(Arc::new(ServerPortTls {
+        admits_tokens: false,
+        limit,
+        datacenter: settings.datacenter.clone(),
+        domain: settings.domain.clone(),
+        context: Arc::new(TlsContext::load(settings, clock.wall())?),
+        clock,
+    }))
+}
+
 struct ServerPortTls {
     /// Whether client agents may authenticate with an ACL token instead of a certificate.
     admits_tokens: bool,

@@ -7,6 +7,7 @@
 //! See Consul docs, "Consul commands (CLI)".
 
 pub(crate) mod agent;
+mod agentless;
 mod capture;
 mod check;
 mod completion;
@@ -70,6 +71,7 @@ enum LongRunningCommand {
     Agent(agent::AgentArgs),
     Capture(capture::CaptureArgs),
     Connect(Box<connect::ConnectArgs>),
+    Sidecar(agentless::SidecarArgs),
 }
 
 #[derive(Subcommand)]
@@ -127,6 +129,7 @@ enum TopLevelCommand {
     Services(services::ServicesCommandArgs),
     Session(session::SessionArgs),
     Setup(weft_cli::setup::SetupArgs),
+    Sidecar(agentless::SidecarArgs),
     Snapshot(snapshot::SnapshotArgs),
     Stat(edges::StatArgs),
     Status(status::ClusterStatusArgs),
@@ -368,6 +371,7 @@ fn run_command(verb: TopLevelCommand, program: ProgramName) -> CliResult {
         TopLevelCommand::Services(args) => services::run(args),
         TopLevelCommand::Session(args) => session::run(args),
         TopLevelCommand::Setup(args) => weft_cli::setup::run(args),
+        TopLevelCommand::Sidecar(args) => agentless::run(&args),
         TopLevelCommand::Snapshot(args) => snapshot::run(args),
         TopLevelCommand::Stat(args) => edges::stat(args),
         TopLevelCommand::Status(args) => status::run(args, check::open_findings),

@@ -52,6 +52,8 @@ pub struct MeshConfig {
     pub builtin_proxy: bool,
     /// Seed of the random number generator (jitter, load balancing).
     pub seed: u64,
+    /// Maximum number of threads of proxies that run inside the agent. If `None`, there is a thread for each core.
+    pub threads: Option<std::num::NonZeroUsize>,
     /// Settings of the separate process that runs the proxies. If `None`, the proxies run inside the agent.
     pub process: Option<ProcessConfig>,
     /// Settings for finding a proxy process left running by a previous agent with a different configuration. If the

@@ -58,6 +58,7 @@ pub(crate) fn input_reader(catalog: &mut Catalog, node: &str) -> CatalogInputRea
             default_policy: DefaultPolicy::Allow,
             builtin_proxy: true,
             seed: 0,
+            threads: None,
             process: None,
             previous_process: None,
         },

@@ -62,8 +62,9 @@ pub(crate) struct ObservationReporter {
     pub(crate) node_name: String,
     pub(crate) sink: Arc<dyn ObservationSink>,
     pub(crate) mesh: NodeMesh,
-    /// Source of the facts that the diagnostics evaluate.
-    pub(crate) facts: Arc<dyn FactSource>,
+    /// Source of the facts that the diagnostics evaluate. An agentless sidecar has no such source, and reports no
+    /// findings.
+    pub(crate) facts: Option<Arc<dyn FactSource>>,
     pub(crate) prober: NodeProber,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) metrics: ReporterMetrics,
@@ -203,9 +204,13 @@ impl ObservationReporter {
         let reports = |demand: &Option<Arc<v1::ObservationDemand>>| {
             demand.as_ref().is_some_and(|demand| demand.reports)
         };
+        let Some(facts) = &self.facts else {
+            findings.replace(Vec::new());
+            return std::future::pending().await;
+        };
         while wait_for(&mut demands, reports).await {
             let finding = weft_diagnostics::findings(
-                &*self.facts,
+                &**facts,
                 &*self.clock,
                 weft_diagnostics::FindingScope::Machine,
             );
@@ -381,7 +386,7 @@ mod tests {
             node_name: "n1".to_owned(),
             sink: sink.clone(),
             mesh: NodeMesh::new(),
-            facts: Arc::new(NoFacts),
+            facts: Some(Arc::new(NoFacts)),
             prober: NodeProber {
                 mesh: NodeMesh::new(),
                 access: weft_acl::AccessControl::disabled(),

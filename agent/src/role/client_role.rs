@@ -372,7 +372,12 @@ pub(crate) struct ClientObservations {
     views: CatalogViews,
     /// Number of the last view stream on which the server received a full traffic report from this node.
     informed_stream: AtomicU64,
+    /// Translates a server's node name into its name in the client's server list, if these names differ.
+    pub(crate) listed_name: Option<ServerNameLookup>,
 }
+
+/// Returns the name under which the server with this node name is listed, or `None` if the server is unknown.
+pub(crate) type ServerNameLookup = Box<dyn Fn(&str) -> Option<String> + Send + Sync>;
 
 impl ClientObservations {
     pub(crate) fn new(client: ServerClient, views: CatalogViews) -> Self {
@@ -380,6 +385,7 @@ impl ClientObservations {
             client,
             views,
             informed_stream: AtomicU64::new(0),
+            listed_name: None,
         }
     }
 }
@@ -397,7 +403,10 @@ impl ObservationSink for ClientObservations {
             let why = "another server serves this agent now, and needs a full traffic report";
             return Err(ReadError::Unreachable(why.to_owned()));
         }
-        let reported = self.client.report(report, &stream.server_name).await;
+        let listed = self.listed_name.as_ref();
+        let listed = listed.and_then(|lookup| lookup(&stream.server_name));
+        let server = listed.as_deref().unwrap_or(&stream.server_name);
+        let reported = self.client.report(report, server).await;
         let reply = reported.map_err(|error| ReadError::Unreachable(error.to_string()))?;
         if reply.wants_complete {
             let why =

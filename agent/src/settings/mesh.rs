@@ -34,6 +34,7 @@ pub(crate) fn mesh_config(
         }),
         domain: super::dns::dns_options(config).domain,
         seed,
+        threads: None,
         process,
         previous_process: left_behind,
     }

@@ -56,7 +56,14 @@ pub(super) const GROUPS: &[CommandGroup] = &[
                 "Take a node or a service out of rotation for maintenance",
             ),
         ],
-        other: &["containers", "namespace", "peering", "connect", "proxy"],
+        other: &[
+            "containers",
+            "sidecar",
+            "namespace",
+            "peering",
+            "connect",
+            "proxy",
+        ],
     },
     CommandGroup {
         heading: "Monitor and troubleshoot",

@@ -51,6 +51,10 @@ const NOT_RUN: &[(&str, &str)] = &[
     ("weft containers", "needs Docker; the Compose tutorial"),
     ("weft agent", "starts an agent"),
     (
+        "weft sidecar",
+        "starts or needs a sidecar; tests/e2e/mesh/agentless",
+    ),
+    (
         "weft revoke vm-7",
         "wants a client agent; tests/e2e/acl/revocation.rs",
     ),

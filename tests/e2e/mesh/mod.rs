@@ -1,5 +1,6 @@
 //! Service-to-service tests: proxies, certificates and intentions.
 
+mod agentless;
 mod apply;
 mod bad_input;
 mod calls;

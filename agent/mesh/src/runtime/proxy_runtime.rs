@@ -106,6 +106,9 @@ pub(crate) async fn start_runtime(
         // Stop the previous process, because it would still occupy the ports.
         manager(process).end().await;
     }
-    let plane = DataPlane::new(clock.clone(), config.seed);
+    let mut plane = DataPlane::new(clock.clone(), config.seed);
+    if let Some(threads) = config.threads {
+        plane = plane.with_threads(threads);
+    }
     ProxyRuntime::InProcess(Box::new(plane.with_line_queue(records.clone())))
 }

@@ -55,7 +55,7 @@ pub(super) fn start_reporter(
         node_name: config.node.name.clone(),
         sink: parts.backends.observations.clone(),
         mesh: mesh.clone(),
-        facts,
+        facts: Some(facts),
         prober: NodeProber {
             mesh: mesh.clone(),
             access: parts.access.clone(),
