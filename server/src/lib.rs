@@ -37,7 +37,7 @@
 //!   `leader::autopilot` promotes learners to voters.
 //! * Client agents: `AgentAdmission` checks that an agent belongs to this cluster, `AgentAccess` authorizes its
 //!   registrations, and `permitted_schema` limits its views.
-//! * Agentless sidecars: `SidecarConnection` restricts their requests and grants their leases, and `leader::sidecars`
+//! * Agentless sidecars: `AgentlessConnection` restricts their requests and grants their leases, and `leader::sidecars`
 //!   removes the nodes and tokens of expired leases (ADR 77).
 //! * Failed members: `leader::reconcile` writes the `serfHealth` check once `FailureGrace` allows the write.
 //! * Sessions: `ClusterTime` is the clock for TTLs and lock-delays, and `leader::sessions` invalidates expired

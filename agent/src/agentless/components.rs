@@ -148,9 +148,13 @@ impl SidecarComponents {
         let Some(proxy) = proxies.first() else {
             return Some("the proxy has no configuration yet".to_owned());
         };
-        let missing = if proxy.leaf_serial.is_empty() {
-            "a certificate"
-        } else if proxy.applied_index == 0 || proxy.upstreams.len() < self.upstreams {
+        let has_problem = |reason| proxy.problems.iter().any(|one| one.reason == reason);
+        let missing = if proxy.leaf_serial.is_empty() || has_problem("proxy.roots_unknown") {
+            "its certificates"
+        } else if has_problem("proxy.listen")
+            || proxy.applied_index == 0
+            || proxy.upstreams.len() < self.upstreams
+        {
             "its listeners"
         } else if self.instance_id.is_some() && proxy.intentions_index.is_none() {
             "its intentions"

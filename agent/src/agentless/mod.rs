@@ -120,7 +120,8 @@ async fn serve(settings: &SidecarSettings, cloud: &DiscoveryContext) -> Result<(
         identity = start.identify() => identity?,
         () = signals.next() => return Ok(()),
     };
-    let (link, node) = (identity.link.clone(), identity.node.clone());
+    let link = identity.link.clone();
+    let node = identity.node.clone();
     let mut lease = SidecarLease::new(settings, link, node, cloud, start.health.clone());
     let mut components = None;
     let ended = start.serve(&identity, &mut lease, &mut components, &mut signals);

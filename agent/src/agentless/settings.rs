@@ -195,8 +195,10 @@ impl SidecarSettings {
 impl ServerHost {
     fn parse(text: &str) -> Option<Self> {
         if text.parse::<IpAddr>().is_ok() {
-            let (host, port) = (text.to_owned(), SERVER_PORT);
-            return Some(Self { host, port });
+            return Some(Self {
+                host: text.to_owned(),
+                port: SERVER_PORT,
+            });
         }
         let address = HttpAddress::parse(text).ok()?;
         let is_bare = address.scheme.is_none() && address.path.is_empty();
@@ -226,7 +228,8 @@ impl SidecarCredential {
             }
             (Some(_), None) => variables.problem(
                 "AUTH_METHOD",
-                "needs WEFT_SIDECAR_BEARER_TOKEN, WEFT_SIDECAR_BEARER_TOKEN_FILE or WEFT_SIDECAR_AWS_LOGIN=true",
+                "needs WEFT_SIDECAR_BEARER_TOKEN, WEFT_SIDECAR_BEARER_TOKEN_FILE or \
+                 WEFT_SIDECAR_AWS_LOGIN=true",
             ),
             (None, _) => {}
         }

@@ -45,7 +45,7 @@ use crate::subscribe::Subscriptions;
 use crate::token_permissions::TokenDelegation;
 use crate::transport::{AgentKind, PermittedConnection};
 use isolation::IsolationMonitor;
-use sidecar::SidecarConnection;
+use sidecar::AgentlessConnection;
 
 /// Maximum number of concurrent streams per agent. The effective limits are `limits.rpc_max_calls` on the agent and
 /// `limits.http_max_blocking_queries` on this server.
@@ -137,7 +137,7 @@ pub(crate) async fn serve(
     let _serving = endpoint.server.serving.subscribe();
     let mut stopped = endpoint.server.stop.subscribe();
     let sidecar = (kind == AgentKind::Sidecar).then(|| {
-        Arc::new(SidecarConnection {
+        Arc::new(AgentlessConnection {
             endpoint: endpoint.clone(),
             node_name: greeting.node_name.clone(),
             node_id: greeting.node_id,
@@ -320,7 +320,7 @@ struct AgentRpcService {
     node: String,
     address: SocketAddr,
     /// Set if the agent is an agentless sidecar.
-    sidecar: Option<Arc<SidecarConnection>>,
+    sidecar: Option<Arc<AgentlessConnection>>,
 }
 
 #[tonic::async_trait]

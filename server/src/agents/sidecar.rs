@@ -50,7 +50,7 @@ const PERMITTED_PATHS: [&str; 6] = [
 const SIGN_PREFIX: &str = "/v1/internal/connect/ca/sign/";
 
 /// The connection of a sidecar. The transport has verified that the sidecar owns the node.
-pub(super) struct SidecarConnection {
+pub(super) struct AgentlessConnection {
     pub(super) endpoint: Arc<AgentEndpoint>,
     pub(super) node_name: String,
     pub(super) node_id: String,
@@ -65,7 +65,7 @@ struct SidecarRefusal {
     text: String,
 }
 
-impl SidecarConnection {
+impl AgentlessConnection {
     /// Responds to a request that concerns the lease or is not permitted. Returns `None` if the request is served like
     /// the request of a client agent.
     pub(super) async fn intercept(

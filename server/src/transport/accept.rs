@@ -174,17 +174,11 @@ impl ServerPortAcceptor {
                                     Box::pin(std::future::pending()),
                                 );
                             }
-                            ConnectionKind::Datacenter(mut greeting, credential) => {
-                                greeting.delegated_token =
-                                    admission.delegated_token(&greeting, &credential);
-                                let outdated = admission
-                                    .clone()
-                                    .until_delegation_changes(greeting.clone(), credential.clone());
-                                tokio::select! {
-                                    () = admission.until_refused(greeting.clone(), credential) => {}
-                                    () = outdated => {}
-                                    () = datacenters::forward(&transport, permitted, greeting) => {}
-                                }
+                            ConnectionKind::Datacenter(greeting, credential) => {
+                                forward_agent(
+                                    &transport, admission, permitted, greeting, credential,
+                                )
+                                .await;
                             }
                             ConnectionKind::Enrol => enrol(permitted),
                             ConnectionKind::Detour { to, is_rpc } => {
@@ -207,6 +201,25 @@ impl ServerPortAcceptor {
                 }
             });
         }
+    }
+}
+
+/// Forwards an agent's connection to another datacenter, until the agent is rejected or its delegated token changes.
+async fn forward_agent(
+    transport: &ServerTransport,
+    admission: AgentAdmission,
+    connection: PermittedConnection,
+    mut greeting: v1::AgentGreeting,
+    credential: AgentCredential,
+) {
+    greeting.delegated_token = admission.delegated_token(&greeting, &credential);
+    let outdated = admission
+        .clone()
+        .until_delegation_changes(greeting.clone(), credential.clone());
+    tokio::select! {
+        () = admission.until_refused(greeting.clone(), credential) => {}
+        () = outdated => {}
+        () = datacenters::forward(transport, connection, greeting) => {}
     }
 }
 

@@ -51,7 +51,7 @@ def create_auth_method(cluster):
     cluster.operator().put("/acl/binding-rule", {"AuthMethod": "tasks", "BindType": "service", "BindName": "${value.svc}"})
 
     def sign(service):
-        claims = {"sub": "task", "svc": service, "exp": int(time.time()) + 86_400}
+        claims = {"sub": "task", "svc": service, "iat": int(time.time()), "exp": int(time.time()) + 86_400}
         text = ".".join(encoded(json.dumps(part).encode()) for part in ({"alg": "RS256"}, claims))
         command = ["openssl", "dgst", "-sha256", "-sign", key]
         return f"{text}.{encoded(subprocess.run(command, input=text.encode(), check=True, capture_output=True).stdout)}"

@@ -25,7 +25,8 @@ impl Traffic {
         let is_over = Arc::new(AtomicBool::new(false));
         let over = is_over.clone();
         let thread = thread::spawn(move || {
-            let (mut calls, mut failures) = (0, Vec::new());
+            let mut calls = 0;
+            let mut failures = Vec::new();
             while !over.load(Ordering::SeqCst) {
                 calls += 1;
                 let answer = Call::open(DB_UPSTREAM).and_then(|mut call| call.get());
@@ -82,6 +83,21 @@ fn sidecar_registers_resolves_proxies_and_appears_healthy() {
                 .then_some(())
         });
         assert!(db.responds("/ready") && !db.responds("/health"));
+    });
+}
+
+#[test]
+#[ignore = "needs network namespaces"]
+fn sidecar_with_an_occupied_upstream_port_exits_and_leaves_nothing() {
+    with_only_loopback(|| {
+        let cluster = SidecarCluster::start(1);
+        let _occupied = std::net::TcpListener::bind(DB_UPSTREAM).unwrap();
+        let variables = [("UPSTREAMS", "db:5432"), ("START_TIMEOUT", "5s")];
+        let mut web = cluster.sidecar(0, "web", &variables);
+        assert_eq!(web.wait_exit().code(), Some(7));
+        let log = web.log();
+        assert!(log.contains("proxy.listen") && !log.contains("the sidecar is ready"));
+        assert_eq!(cluster.records(), [0, 0, 0]);
     });
 }
 
