@@ -167,12 +167,8 @@ impl ServerPortAcceptor {
                                 agents(permitted, greeting, AgentKind::Sidecar, Box::pin(refused));
                             }
                             ConnectionKind::RemoteServer(greeting) => {
-                                agents(
-                                    permitted,
-                                    greeting,
-                                    AgentKind::Full,
-                                    Box::pin(std::future::pending()),
-                                );
+                                let never = Box::pin(std::future::pending());
+                                agents(permitted, greeting, AgentKind::Full, never);
                             }
                             ConnectionKind::Datacenter(greeting, credential) => {
                                 forward_agent(
