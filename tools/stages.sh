@@ -15,7 +15,7 @@ OTHERS=(packages ui migrate credentials handover differential hashicorp observab
 SYSTEM=("${ALONE[@]}" "${OTHERS[@]}" "${IDLE[@]}")
 
 # The stages in LONG_ALONE run one at a time, because they saturate the CPU or check time limits.
-LONG_ALONE=(install release older_systems architectures arm64_unit portable dockerfile fuzz_targets simulation properties soak disks long_unit demo containers compose manifests)
+LONG_ALONE=(install sidecars release older_systems architectures arm64_unit portable dockerfile fuzz_targets simulation properties soak disks long_unit demo containers compose manifests)
 LONG_OTHERS=(years pods revocations findings diagnoses jobs vault chaos clusters away gateways streams upgrade oldest
   traffic docs ui packages differential handover hashicorp clients mesh ${WEFT_GATEWAY_API:+gateway_api})
 LONG=("${LONG_ALONE[@]}" "${LONG_OTHERS[@]}")
@@ -43,7 +43,7 @@ declare -A PRODUCTS=(
   [release]=release-files
 )
 declare -A CONSUMERS=(
-  [install]="disks years revocations findings diagnoses jobs vault chaos clusters away gateways streams upgrade oldest"
+  [install]="sidecars disks years revocations findings diagnoses jobs vault chaos clusters away gateways streams upgrade oldest"
   [release]="older_systems architectures"
 )
 
@@ -208,7 +208,7 @@ install_for() {
     chaos)
       need_namespaces
       need_deb "$FAKETIME" "${NETWORK_FAULTS[@]}" ;;
-    clusters | away | years | gateways)
+    sidecars | clusters | away | years | gateways)
       need_deb python3:python3 openssl:openssl dig:bind9-dnsutils pebble:pebble "$FAKETIME"
       need_namespaces ;;
     upgrade)
@@ -624,6 +624,10 @@ stage_vault() {
 
 stage_streams() {
   python_test traffic "$INSTALLED" streams
+}
+
+stage_sidecars() {
+  long_test sidecars
 }
 
 stage_away() {
