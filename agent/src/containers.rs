@@ -168,6 +168,12 @@ impl ContainerRequests {
 
 #[async_trait]
 impl AgentHttpApi for ContainerRequests {
+    async fn refresh_permissions(&self) {
+        // If the servers do not respond, the cached permissions stay in effect.
+        let token = self.token();
+        let _ = tokio::time::timeout(REQUEST_TIMEOUT, self.access.current_authorizer(&token)).await;
+    }
+
     async fn send(
         &self,
         method: Method,

@@ -10,9 +10,12 @@
 use std::sync::Arc;
 
 use weft_proto::ids::UnixMillis;
+use weft_proto::service_name::is_default;
 use weft_proto::v1;
 
-use crate::acl::identity::NAMESPACE_READ_TEMPLATE;
+use crate::acl::identity::{
+    DOCKER_HOST_TEMPLATE, NAMESPACE_READ_TEMPLATE, NAMESPACE_WRITE_TEMPLATE,
+};
 use crate::keys;
 use crate::state::{CatalogState, JoinTokenTable};
 
@@ -231,20 +234,24 @@ pub(crate) fn token_description(node: &str) -> String {
     format!("Agent token of {node}, created by its join token")
 }
 
-/// Returns the services, gateways and namespaces that a join token grants to machines.
+/// Returns the services, gateways and namespaces that a join token puts into the ACL tokens of machines. Namespaces
+/// other than `default` record their grants themselves.
 #[must_use]
 pub fn granted_services(token: &v1::JoinToken) -> v1::MachineServices {
+    let default = token.namespaces.iter().filter(|name| is_default(name));
     v1::MachineServices {
         services: token.services.clone(),
         gateways: token.gateways.clone(),
         read_namespaces: token.read_namespaces.clone(),
+        docker_host: token.docker_host,
+        namespaces: default.cloned().collect(),
     }
 }
 
 /// Returns the services, gateways and additional namespaces listed in an ACL token.
 #[must_use]
 pub fn allowed_services(token: &v1::AclToken) -> v1::MachineServices {
-    let variables = |template: &str| {
+    let variables = |template: &str| -> Vec<String> {
         token
             .templated_policies
             .iter()
@@ -260,13 +267,18 @@ pub fn allowed_services(token: &v1::AclToken) -> v1::MachineServices {
             .collect(),
         gateways: variables(GATEWAY_TEMPLATE),
         read_namespaces: variables(NAMESPACE_READ_TEMPLATE),
+        docker_host: !variables(DOCKER_HOST_TEMPLATE).is_empty(),
+        namespaces: variables(NAMESPACE_WRITE_TEMPLATE),
     }
 }
 
 /// Returns the number of names that count towards [`MACHINE_SERVICES_MAX`].
 #[must_use]
 pub fn name_count(allowed: &v1::MachineServices) -> usize {
-    allowed.services.len() + allowed.gateways.len() + allowed.read_namespaces.len()
+    allowed.services.len()
+        + allowed.gateways.len()
+        + allowed.read_namespaces.len()
+        + allowed.namespaces.len()
 }
 
 pub(crate) fn add_services(token: &mut v1::AclToken, added: &v1::MachineServices) {
@@ -300,9 +312,16 @@ pub(crate) fn remove_services(token: &mut v1::AclToken, removed: &v1::MachineSer
 fn templates(allowed: &v1::MachineServices) -> impl Iterator<Item = v1::AclTemplatedPolicy> {
     let gateways = allowed.gateways.iter();
     let namespaces = allowed.read_namespaces.iter();
+    let written = allowed.namespaces.iter();
     gateways
         .map(|name| template(GATEWAY_TEMPLATE, name))
         .chain(namespaces.map(|name| template(NAMESPACE_READ_TEMPLATE, name)))
+        .chain(written.map(|name| template(NAMESPACE_WRITE_TEMPLATE, name)))
+        .chain(
+            allowed
+                .docker_host
+                .then(|| template(DOCKER_HOST_TEMPLATE, "")),
+        )
 }
 
 /// Returns `true` if [`agent_token`] can rebuild the token's permissions from a grant that is small enough for a
@@ -310,10 +329,15 @@ fn templates(allowed: &v1::MachineServices) -> impl Iterator<Item = v1::AclTempl
 fn is_expressible_as_grant(token: &v1::AclToken) -> bool {
     let allowed = allowed_services(token);
     let plain = agent_token("", "", &allowed);
-    // Sort before comparing, because `plain` lists namespaces last, while `token` may have gateways appended after
+    // Sort before comparing, because `plain` lists these templates last, while `token` may have gateways appended after
     // them.
+    let last = [
+        NAMESPACE_READ_TEMPLATE,
+        NAMESPACE_WRITE_TEMPLATE,
+        DOCKER_HOST_TEMPLATE,
+    ];
     let mut templates = token.templated_policies.clone();
-    templates.sort_by_key(|policy| policy.template_name == NAMESPACE_READ_TEMPLATE);
+    templates.sort_by_key(|policy| last.iter().position(|name| *name == policy.template_name));
     name_count(&allowed) <= MACHINE_SERVICES_MAX
         && token.policy_ids.is_empty()
         && token.role_ids.is_empty()

@@ -50,6 +50,9 @@ pub struct InitArgs {
     /// Require a token for every request; =false disables ACLs
     #[arg(long, default_value = "true")]
     acl: bool,
+    /// Let the servers run Compose projects: their tokens create a namespace for each project, and run the built-in gateway
+    #[arg(long)]
+    docker_host: bool,
     /// Write the initial management token to this file instead of printing it
     #[arg(long, value_name = "FILE")]
     token_sink_file: Option<PathBuf>,
@@ -74,6 +77,7 @@ pub fn run(args: InitArgs) -> CliResult {
         domain: args.domain,
         days: args.days,
         acl: args.acl,
+        docker_host: args.docker_host,
         https_port: args.https_port,
         force: args.force,
         ..InitRequest::new(&directory, parse_planned_servers(&args.server)?)

@@ -59,6 +59,17 @@ struct JoinTokenCreateArgs {
     /// An additional namespace in which the machine may discover and call services; may be repeated
     #[arg(long, value_name = "NAMESPACE", value_delimiter = ',')]
     read_namespace: Vec<String>,
+    /// The machine runs Compose projects: it may create namespaces, and write the services, intentions and routes in them
+    #[arg(long)]
+    docker_host: bool,
+    /// An existing namespace that the Docker host may also write; may be repeated
+    #[arg(
+        long,
+        value_name = "NAMESPACE",
+        value_delimiter = ',',
+        requires = "docker_host"
+    )]
+    grant_namespace: Vec<String>,
     /// Validity of the token, 1s to 168h; default: 1h. For a group up to 8760h; default: 720h
     #[arg(long, value_name = "DURATION")]
     ttl: Option<String>,
@@ -94,6 +105,10 @@ struct JoinTokenCreateBody<'a> {
     ttl: Option<&'a str>,
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
     read_namespaces: &'a [String],
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    docker_host: bool,
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    namespaces: &'a [String],
 }
 
 pub fn run(args: JoinTokenArgs) -> CliResult {
@@ -118,15 +133,24 @@ async fn create(client: AgentHttpClient, args: &JoinTokenCreateArgs) -> CliResul
         servers: &args.server,
         ttl: args.ttl.as_deref(),
         read_namespaces: &args.read_namespace,
+        docker_host: args.docker_host,
+        namespaces: &args.grant_namespace,
     };
     let body = json!(body).to_string();
     let answer = client.put("/v1/operator/join-token", &[], body).await?;
     let answer = answer.json()?;
     let created: CreatedJoinTokenResponse = decode(&answer)?;
     let names_namespace = args.read_namespace.iter().any(|name| !is_default(name));
-    if names_namespace && created.read_namespaces.is_none() {
+    let ignored = [
+        (
+            "-read-namespace",
+            names_namespace && created.read_namespaces.is_none(),
+        ),
+        ("-docker-host", args.docker_host && !created.docker_host),
+    ];
+    if let Some((flag, _)) = ignored.iter().find(|(_, is_ignored)| *is_ignored) {
         let text = format!(
-            "a server of an earlier version has ignored -read-namespace, and has created the token {} without it",
+            "a server of an earlier version has ignored {flag}, and has created the token {} without it",
             created.id
         );
         return Err(CliFailure::new(CliExit::Negative, text)
@@ -145,6 +169,11 @@ async fn create(client: AgentHttpClient, args: &JoinTokenCreateArgs) -> CliResul
         "The token can be used {users} until {}. On {machine} machine, save the token in a file and run one of these commands:",
         created.expires_at
     );
+    if args.docker_host {
+        note!(
+            "  sh deploy/compose/setup.sh -join-token-file=FILE          # runs weft in containers"
+        );
+    }
     note!(
         "  weft setup -join-token-file=FILE                          # installs and starts the systemd service"
     );
@@ -166,7 +195,13 @@ async fn list(client: AgentHttpClient) -> CliResult {
 fn rows(tokens: &[JoinTokenEntry], is_wide: bool) -> Vec<Vec<String>> {
     let mut header = row(["ID", "Node", "Status", "Expires", "Uses"]);
     if is_wide {
-        header.extend(row(["Created", "Services", "Gateways", "Namespaces"]));
+        header.extend(row([
+            "Created",
+            "Services",
+            "Gateways",
+            "Namespaces",
+            "Docker host",
+        ]));
     }
     let mut rows = vec![header];
     for token in tokens {
@@ -190,6 +225,11 @@ fn rows(tokens: &[JoinTokenEntry], is_wide: bool) -> Vec<Vec<String>> {
                     names.join(",")
                 });
             }
+            cells.push(match &token.namespaces[..] {
+                _ if !token.docker_host => "-".to_owned(),
+                [] => "yes".to_owned(),
+                granted => format!("with {}", granted.join(",")),
+            });
         }
         rows.push(cells);
     }
@@ -233,7 +273,7 @@ mod tests {
         assert_eq!(rows(&tokens, false)[1].join(" "), "7a db-1 used T2 1/1");
         assert_eq!(
             rows(&tokens, true)[2].join(" "),
-            "8b web-* open T3 2/5 T1 web,api - shop"
+            "8b web-* open T3 2/5 T1 web,api - shop -"
         );
     }
 }

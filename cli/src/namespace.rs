@@ -1,4 +1,4 @@
-//! `weft namespace create|read|list|update|write|delete`.
+//! `weft namespace create|read|list|update|write|delete|grant|revoke`.
 //!
 //! See Consul docs, "Commands: Namespace".
 
@@ -16,10 +16,11 @@ use super::output::{self, OutputFormat, field_in_any_case};
 use super::stored_record::decode_with_nulls;
 
 /// Keys allowed in a `namespace write` input file. Includes all keys that `namespace read` prints.
-const FILE_KEYS: [&str; 8] = [
+const FILE_KEYS: [&str; 9] = [
     "Name",
     "Description",
     "Meta",
+    "Hosts",
     "ACLs",
     "Partition",
     "CreateIndex",
@@ -49,6 +50,11 @@ enum NamespaceSubcommand {
         after_help = "Examples:\n  weft namespace delete staging\n  weft namespace delete -force staging"
     )]
     Delete(NamespaceDeleteArgs),
+    /// Let a host write the services, intentions and routes of a namespace
+    #[command(
+        after_help = "Examples:\n  weft namespace grant -node=host-2 shop\n  weft namespace grant -node=host-2 default"
+    )]
+    Grant(NamespaceGrantArgs),
     /// List the namespaces
     #[command(after_help = "Examples:\n  weft namespace list\n  weft namespace list -o json")]
     List(ShownNamespaceArgs),
@@ -57,6 +63,11 @@ enum NamespaceSubcommand {
         after_help = "Examples:\n  weft namespace read shop\n  weft namespace read -meta shop"
     )]
     Read(NamespaceReadArgs),
+    /// Remove the grant of a namespace from a host; stop the host's services in the namespace first
+    #[command(
+        after_help = "Examples:\n  weft namespace revoke -node=host-2 shop\n  weft namespace revoke -node=host-2 -o json shop"
+    )]
+    Revoke(NamespaceGrantArgs),
     /// Change the description or the metadata of a namespace
     #[command(
         after_help = "Examples:\n  weft namespace update -name shop -description 'The web shop'\n  weft namespace update -name shop -merge-meta -meta tier=1"
@@ -132,6 +143,17 @@ struct NamespaceDeleteArgs {
     client: ClientArgs,
 }
 
+#[derive(clap::Args)]
+struct NamespaceGrantArgs {
+    /// Node name of the host
+    #[arg(long)]
+    node: String,
+    /// Name of the namespace
+    name: String,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
 pub fn run(args: NamespaceArgs) -> CliResult {
     match args.what {
         NamespaceSubcommand::Create(args) => show(&args.client, args.show_meta, async |client| {
@@ -165,6 +187,12 @@ pub fn run(args: NamespaceArgs) -> CliResult {
         }
         NamespaceSubcommand::List(args) => show(&args.client, args.meta, async |client| {
             read_list(client, NAMESPACES, &[], "namespaces").await
+        }),
+        NamespaceSubcommand::Grant(args) => super::with_client(&args.client, |client| {
+            change_grant(client.without_namespace(), &args, Method::PUT)
+        }),
+        NamespaceSubcommand::Revoke(args) => super::with_client(&args.client, |client| {
+            change_grant(client.without_namespace(), &args, Method::DELETE)
         }),
         NamespaceSubcommand::Delete(args) => super::with_client(&args.client, |client| {
             delete(client.without_namespace(), &args)
@@ -240,6 +268,34 @@ async fn delete(client: AgentHttpClient, args: &NamespaceDeleteArgs) -> CliResul
     )
 }
 
+async fn change_grant(
+    client: AgentHttpClient,
+    args: &NamespaceGrantArgs,
+    method: Method,
+) -> CliResult {
+    let NamespaceGrantArgs { node, name, .. } = args;
+    let is_granted = method == Method::PUT;
+    let path = format!(
+        "/v1/operator/namespace-grant/{}",
+        super::require_path_segment(name)?
+    );
+    let response = client
+        .send(method, &path, &[("node", node)], Bytes::new())
+        .await?;
+    if !response.status.is_success() {
+        return Err(response.failure_of_status());
+    }
+    let text = if is_granted {
+        format!("Granted the namespace {name} to {node}")
+    } else {
+        format!(
+            "The namespace {name} is no longer granted to {node}. Certificates that the host already has stay valid until they expire."
+        )
+    };
+    let object = json!({"namespace": name, "node": node, "granted": is_granted});
+    output::print_result(client.format(), text, object)
+}
+
 fn text(namespace: &NamespaceDefinitionRecord, with_indexes: bool) -> String {
     let mut lines = vec![format!("Name: {}", namespace.name)];
     if !namespace.description.is_empty() {
@@ -249,6 +305,9 @@ fn text(namespace: &NamespaceDefinitionRecord, with_indexes: bool) -> String {
         lines.push("Meta:".to_owned());
         let pairs = namespace.meta.iter();
         lines.extend(pairs.map(|(key, value)| format!("   {key} = {value}")));
+    }
+    if !namespace.hosts.is_empty() {
+        lines.push(format!("Hosts: {}", namespace.hosts.join(", ")));
     }
     if with_indexes {
         let created = namespace.create_index.unwrap_or_default();

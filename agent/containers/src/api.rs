@@ -19,6 +19,9 @@ pub trait AgentHttpApi: Send + Sync {
         path: &str,
         body: String,
     ) -> Result<(StatusCode, String), String>;
+
+    /// Replaces the token's cached permissions with its current permissions.
+    async fn refresh_permissions(&self) {}
 }
 
 /// Formats a service key as the last segment of a URL path, adding `?ns=` for a non-default namespace.
@@ -73,7 +76,7 @@ impl dyn AgentHttpApi + '_ {
             // Another host may have created the namespace concurrently.
             _ if self.has_namespace(name).await? => return Ok(()),
             (StatusCode::FORBIDDEN, _) => format!(
-                "the token for containers lacks the permission; run weft namespace create -name {name} and name its services in the join token, or set docker.token to a token that may write all services in it"
+                "the token for containers lacks the permission; set docker.token to a token that may write all services in it, or run weft namespace create -name {name}"
             ),
             (StatusCode::NOT_FOUND, _) => {
                 "that needs cluster version 6: upgrade the servers".to_owned()

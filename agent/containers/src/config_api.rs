@@ -50,7 +50,7 @@ pub(crate) async fn read(
 
 fn refusal(status: StatusCode, body: &str) -> String {
     let remedy = if status == StatusCode::FORBIDDEN {
-        "; a join token cannot choose callers or routes: set docker.token to a token with these permissions, or remove these labels and use weft apply"
+        "; run weft namespace grant for this host, or set docker.token to a token with these permissions, or remove these labels and use weft apply"
     } else {
         ""
     };

@@ -23,11 +23,14 @@ use crate::callers::{CallerResolver, NameOwner, name_owner};
 use crate::entries::{self, WantedEntries};
 use crate::host_declarations::{ContainerEntries, HostDeclarations};
 use crate::https_gateway;
+use crate::permissions::OwnToken;
 use crate::placement::{Placement, Placements};
 
 const RETRIES: Backoff = Backoff::new(Duration::from_millis(400), Duration::from_secs(5));
 /// Interval at which callers that are not on this host are looked up in the catalog.
 const CALLERS_INTERVAL: Duration = Duration::from_secs(5);
+/// Interval at which the permission for running services is checked again. A restore or an operator can remove it.
+const PERMISSIONS_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The outcome of applying the declarations.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -97,6 +100,8 @@ impl DeclarationWriter {
     /// have been listed.
     pub(crate) async fn follow(mut self, mut declared: watch::Receiver<Option<HostDeclarations>>) {
         let mut retry = RETRIES;
+        let mut permission_checks = tokio::time::interval(PERMISSIONS_INTERVAL);
+        permission_checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             let host = declared.borrow_and_update().clone();
             if let Some(host) = host {
@@ -113,6 +118,18 @@ impl DeclarationWriter {
             tokio::select! {
                 changed = declared.changed() => if changed.is_err() { return },
                 () = tokio::time::sleep(pause), if has_problems || !self.owners.is_empty() => {}
+                _ = permission_checks.tick(), if !self.prepared.is_empty() => self.forget_denied().await,
+            }
+        }
+    }
+
+    /// Forgets the services that the token may no longer write, so that the next pass prepares them again or reports
+    /// the cause.
+    async fn forget_denied(&mut self) {
+        for key in self.prepared.clone() {
+            if self.api.is_denied("write", ServiceName::parse(&key)).await {
+                self.prepared.remove(&key);
+                self.written.remove(&key);
             }
         }
     }
@@ -190,16 +207,17 @@ impl DeclarationWriter {
                 }
                 _ => why,
             })?;
-        self.placements.set(service, Placement::Namespace);
-        if self.api.is_denied("write", service).await {
-            return Err(format!(
-                "the token for containers may not register {key}: name it in the join token or with weft machine services -add, or set docker.token to a token with this permission"
-            ));
+        if is_still_denied(&*self.api, "write", service).await {
+            let token = OwnToken::read(&*self.api).await;
+            // Without a placement, the containers of a Docker host stay closed and unregistered until the grant.
+            if token.docker_host().is_none() {
+                self.placements.set(service, Placement::Namespace);
+            }
+            return Err(token.registration_problem(service));
         }
-        if self.dns_api.is_denied("read", service).await {
-            return Err(format!(
-                "the agent's DNS token may not read the namespace {namespace}, so containers do not find its services on other hosts: name {key} in the join token, or give that token a namespace rule"
-            ));
+        self.placements.set(service, Placement::Namespace);
+        if is_still_denied(&*self.dns_api, "read", service).await {
+            return Err(OwnToken::read(&*self.dns_api).await.dns_problem(namespace));
         }
         self.prepared.insert(key.into_owned());
         Ok(())
@@ -305,6 +323,15 @@ impl DeclarationWriter {
             }
         }
     }
+}
+
+/// Returns `true` if the token's current permissions deny the access. The cached permissions may predate a grant.
+async fn is_still_denied(api: &dyn AgentHttpApi, access: &str, service: ServiceName<'_>) -> bool {
+    if !api.is_denied(access, service).await {
+        return false;
+    }
+    api.refresh_permissions().await;
+    api.is_denied(access, service).await
 }
 
 /// Computes the desired config entries for a service from its newest container. If several projects share the service,

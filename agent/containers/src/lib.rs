@@ -21,6 +21,7 @@ mod host_declarations;
 mod https_gateway;
 mod instances;
 mod labels;
+mod permissions;
 mod placement;
 mod protection;
 mod registration;

@@ -27,6 +27,7 @@ use crate::engine::{ContainerEngine, ContainerSource, EngineEvent};
 use crate::host_declarations::HostDeclarations;
 use crate::instances::{InstancePlanner, PlannedContainer};
 use crate::labels::requests_mesh;
+use crate::permissions::OwnToken;
 use crate::protection::{
     AllowedSenders, ContainerProtection, ProtectionState, RuleWriter, STARTING_MAX,
 };
@@ -520,11 +521,12 @@ impl ContainerWatcher {
         };
         // Use a timeout, because this request hangs while the servers are unreachable and must not delay other
         // containers.
-        let checking = self.config.api.is_denied("write", ServiceName::parse(key));
+        let service = ServiceName::parse(key);
+        let checking = self.config.api.is_denied("write", service);
         if tokio::time::timeout(PERMISSION_TIMEOUT, checking).await == Ok(true) {
-            return format!(
-                "the token for containers may not register {key}: name it in the join token or with weft machine services -add, or set docker.token to a token with this permission"
-            );
+            let reading = OwnToken::read(&*self.config.api);
+            let token = tokio::time::timeout(PERMISSION_TIMEOUT, reading).await;
+            return token.unwrap_or_default().registration_problem(service);
         }
         "its proxy does not listen; weft proxy status shows why".to_owned()
     }

@@ -15,8 +15,8 @@ use crate::endpoints::agent::{
 use crate::endpoints::config::{canary, config_entry, config_txn, discovery_chain};
 use crate::endpoints::connect::{acme, connect_ca, edges, intention, proxies};
 use crate::endpoints::operator::{
-    autopilot, cluster_ca, join_token, keyring, machine, migration, replicated_rows, revoke,
-    upgrade,
+    autopilot, cluster_ca, join_token, keyring, machine, migration, namespace_grant,
+    replicated_rows, revoke, upgrade,
 };
 use crate::endpoints::ui::{internal_ui, observation, service_topology};
 use crate::endpoints::{
@@ -549,6 +549,10 @@ pub(super) static TABLE: &[RoutedHandler] = &[
         "Lists the services and gateways that a machine may run.", "weft"),
     route(PUT, "/v1/operator/machine-services/", ACL_WRITE, NONE, to!(machine::change_services),
         "Changes the services and gateways that a machine may run.", "weft"),
+    route(PUT, "/v1/operator/namespace-grant/", ACL_WRITE, &["node"], to!(namespace_grant::grant),
+        "Grants a namespace to the host `node`: its services, intentions and routes.", "weft"),
+    route(DELETE, "/v1/operator/namespace-grant/", ACL_WRITE, &["node"], to!(namespace_grant::revoke),
+        "Removes the grant of a namespace from the host `node`.", "weft"),
     route(PUT, "/v1/operator/revoked/", MEMBERSHIP_WRITE, NONE, to!(revoke::revoke),
         "Revokes a machine, including its membership, certificate, tokens and leaf certificates.", "weft"),
     route(DELETE, "/v1/operator/revoked/", MEMBERSHIP_WRITE, NONE, to!(revoke::undo),

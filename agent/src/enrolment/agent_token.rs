@@ -82,10 +82,16 @@ pub(super) fn exists_for(state: &CatalogState, node: &str, datacenter: &str) -> 
     })
 }
 
-/// Returns `true` if the join token with this secret grants any services or gateways.
+/// Returns `true` if the join token with this secret grants services or gateways that local programs may register. The
+/// token of a Docker host covers whole namespaces, and is not shared with local programs.
 pub(super) fn runs_services(state: &CatalogState, secret: &[u8]) -> bool {
-    join_token(state, secret)
-        .is_some_and(|token| !token.services.is_empty() || !token.gateways.is_empty())
+    join_token(state, secret).is_some_and(|token| {
+        !(token.docker_host || token.services.is_empty() && token.gateways.is_empty())
+    })
+}
+
+pub(super) fn is_for_docker_host(state: &CatalogState, secret: &[u8]) -> bool {
+    join_token(state, secret).is_some_and(|token| token.docker_host)
 }
 
 fn join_token(state: &CatalogState, secret: &[u8]) -> Option<v1::JoinToken> {

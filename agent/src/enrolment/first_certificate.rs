@@ -392,8 +392,10 @@ fn settings(files: &IdentityFiles, ticket: &v1::JoinTicket, enrolled: &v1::Enrol
             // Enable persistence so that a replacement token set later also survives a restart.
             "enable_token_persistence": true,
         });
-        if enrolled.runs_services {
+        if enrolled.runs_services || enrolled.docker_host {
             acl["tokens"]["config_file_service_registration"] = json!(token);
+        }
+        if enrolled.runs_services {
             acl["local_registration"] = json!(true);
         }
         set("acl", acl);

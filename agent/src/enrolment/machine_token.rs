@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 use weft_acl::{AccessControl, TokenError};
+use weft_catalog::acl::docker_host::is_docker_host;
 use weft_catalog::machine::GATEWAY_TEMPLATE;
 use weft_config::{ConfigSources, MachineFacts};
 use weft_identity::Secret;
@@ -93,6 +94,9 @@ impl MachineToken {
                 resolved => resolved,
             };
             match resolved {
+                Ok(authorizer) if authorizer.token().is_some_and(is_docker_host) => {
+                    access.set_machine_token(secret, false)
+                }
                 Ok(authorizer) if authorizer.token().is_some_and(names_services) => {
                     access.set_machine_token(secret, local == LocalRegistration::Allowed)
                 }

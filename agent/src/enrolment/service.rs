@@ -558,6 +558,7 @@ impl EnrolmentService {
             retry_join: self.gossip_addresses(&request.node),
             expires_seconds: u64::try_from(issued.not_after).unwrap_or_default(),
             agent_token: acl_token,
+            docker_host: agent_token::is_for_docker_host(&self.server.state(), &request.secret),
             runs_services: agent_token::runs_services(&self.server.state(), &request.secret),
         })
     }
@@ -615,6 +616,8 @@ fn presented_grant(
         grant.joined_millis = 0;
         if let Some(allowed) = &mut grant.allowed {
             allowed.read_namespaces.clear();
+            allowed.namespaces.clear();
+            allowed.docker_host = false;
         }
     }
     Some(grant)

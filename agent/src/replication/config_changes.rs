@@ -71,6 +71,8 @@ pub(super) fn namespace_changes(
         namespace: Some(Namespace {
             create_index: 0,
             modify_index: 0,
+            // Grants apply only in the primary datacenter.
+            hosts: Vec::new(),
             ..namespace
         }),
     };

@@ -34,6 +34,19 @@ const NAME_SCHEMA: &str = r#"{
 
 /// Name of the templated policy that grants read access to the services in a namespace.
 pub const NAMESPACE_READ_TEMPLATE: &str = "builtin/namespace-read";
+/// Name of the templated policy that grants a namespace: its services, intentions and routes.
+pub const NAMESPACE_WRITE_TEMPLATE: &str = "builtin/namespace-write";
+/// Name of the templated policy that grants read access to the services in all namespaces.
+pub const READ_ALL_NAMESPACES_TEMPLATE: &str = "builtin/read-all-namespaces";
+/// Name of the templated policy that lets an agent token create namespaces, which are then granted to that token.
+pub const DOCKER_HOST_TEMPLATE: &str = "builtin/docker-host";
+
+const READ_ALL_NAMESPACES_TEXT: &str = r#"
+namespace_prefix "" {
+	service_prefix "" {
+		policy = "read"
+	}
+}"#;
 
 /// All templated policies.
 pub const TEMPLATES: &[TemplateInfo] = &[
@@ -168,7 +181,45 @@ namespace "{{.Name}}" {
 	}
 }"#,
     },
+    TemplateInfo {
+        name: NAMESPACE_WRITE_TEMPLATE,
+        id: "00000000-0000-0000-0000-000000000072",
+        needs_name: true,
+        description: "Writes the services, intentions and routes of one namespace. Not in Consul.",
+        schema: NAME_SCHEMA,
+        template: r#"
+namespace "{{.Name}}" {
+	service_prefix "" {
+		policy = "write"
+		intentions = "write"
+	}
+}"#,
+    },
+    TemplateInfo {
+        name: READ_ALL_NAMESPACES_TEMPLATE,
+        id: "00000000-0000-0000-0000-000000000073",
+        needs_name: false,
+        description: "Finds the services in all namespaces. Not in Consul.",
+        schema: "",
+        template: READ_ALL_NAMESPACES_TEXT,
+    },
+    TemplateInfo {
+        name: DOCKER_HOST_TEMPLATE,
+        id: "00000000-0000-0000-0000-000000000074",
+        needs_name: false,
+        description: "Finds all services. With a node identity, creates namespaces and writes those it created. Not in Consul.",
+        schema: "",
+        template: READ_ALL_NAMESPACES_TEXT,
+    },
 ];
+
+/// Returns the name under which a resolved token lists the rules of a templated policy.
+pub(crate) fn template_source_name(template: &str, variable: &str) -> String {
+    match variable {
+        "" => format!("templated policy {template:?}"),
+        variable => format!("templated policy {template:?} for {variable:?}"),
+    }
+}
 
 /// Returns the rules of a service identity. They allow the service to register itself and its sidecar proxy, and to
 /// discover all services in its namespace and in `default`. `name` is the namespace-qualified service name.
@@ -296,6 +347,16 @@ pub fn template_rules(template: &str, variable_name: &str) -> Option<Vec<AclRule
                 read_all(Resource::Service),
             )]
         }
+        NAMESPACE_WRITE_TEMPLATE => {
+            let namespace = parse_namespace(variable_name).ok()?;
+            let mut rule = rule_for_all(Resource::Service, AclRuleAccess::Write);
+            rule.set_intentions(AclRuleAccess::Write);
+            vec![rule_for_service(ServiceName::new(&namespace, ""), rule)]
+        }
+        READ_ALL_NAMESPACES_TEMPLATE | DOCKER_HOST_TEMPLATE => vec![rule_for_service(
+            ServiceName::new(WILDCARD, ""),
+            read_all(Resource::Service),
+        )],
         _ => return None,
     })
 }

@@ -7,6 +7,7 @@
 
 mod authorizer;
 pub(crate) mod built_in;
+pub mod docker_host;
 mod explain;
 pub mod identity;
 mod merged_rules;

@@ -92,6 +92,8 @@ fn create_token(
         services: create.services.clone(),
         gateways: create.gateways.clone(),
         read_namespaces: create.read_namespaces.clone(),
+        docker_host: create.docker_host,
+        namespaces: create.namespaces.clone(),
         group: create.group.clone(),
         created_millis: now.get(),
         expires_millis: now.get().saturating_add(create.ttl_millis),

@@ -9,6 +9,7 @@ use weft_proto::ids::UnixMillis;
 use weft_proto::v1::{self, machine_command::Op};
 
 use super::acl::ACL_TOKENS_MAX;
+use super::namespace_grant;
 use super::register::SERF_HEALTH;
 use crate::keys::{self, NamePairRef};
 use crate::machine::{
@@ -114,6 +115,9 @@ pub(super) fn admit(
             _ if is_group => redeem.accessor_id.clone(),
             _ => token.id.clone(),
         };
+        for namespace in &token.namespaces {
+            namespace_grant::check_room(change.state, namespace, &redeem.node)?;
+        }
         let allowed = machine::granted_services(token);
         create_token(
             change,
@@ -122,6 +126,13 @@ pub(super) fn admit(
             credentials,
             &allowed,
         )?;
+        let host = v1::NamespaceHost {
+            node: redeem.node.clone(),
+            accessor_id: identity.accessor_id.clone(),
+        };
+        for namespace in &token.namespaces {
+            namespace_grant::add_host(change, namespace, &host);
+        }
     }
     if let Some(at) = repeated {
         record.identities.remove(at);
@@ -354,7 +365,7 @@ pub(super) fn record_revocation(change: &mut StateChange<'_>, node: &str) {
     }
 }
 
-fn change_services(
+pub(super) fn change_services(
     change: &mut StateChange<'_>,
     now: UnixMillis,
     command: &v1::MachineServicesChange,

@@ -16,6 +16,7 @@ pub(crate) mod machine;
 pub(crate) mod mesh_ca;
 pub(crate) mod migration;
 pub(crate) mod namespace;
+mod namespace_grant;
 pub(crate) mod peering;
 pub(crate) mod prepared_query;
 pub(crate) mod recover;

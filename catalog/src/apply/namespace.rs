@@ -11,7 +11,7 @@ use prost::Message as _;
 use weft_proto::service_name::{ServiceName, WILDCARD, parse_namespace};
 use weft_proto::v1::{self, NamespaceVerb};
 
-use super::config_entry;
+use super::{config_entry, namespace_grant};
 use crate::keys::{self, FoldedName};
 use crate::refusal::{CatalogCommandResult, applied, conflict, invalid};
 use crate::rows::StateChange;
@@ -30,28 +30,48 @@ pub(crate) fn command(
     let wanted = command.namespace.clone().unwrap_or_default();
     let name = parse_namespace(&wanted.name)
         .map_err(|error| invalid("namespace.invalid", error.to_string()))?;
+    let verb = command.verb();
+    if let (NamespaceVerb::Grant | NamespaceVerb::Revoke, [host]) = (verb, &wanted.hosts[..]) {
+        namespace_grant::command(change, &name, host, verb == NamespaceVerb::Grant)?;
+        return Ok(applied(true));
+    }
     if name.is_empty() {
         return Err(invalid(
             "namespace.default",
             "the namespace default always exists, and cannot be changed",
         ));
     }
-    match command.verb() {
+    match verb {
         NamespaceVerb::Create if change.state.has_namespace(&name) => Err(conflict(
             "namespace.exists",
             format!("the namespace {name} already exists"),
         )),
-        NamespaceVerb::Create | NamespaceVerb::Set => set(change, v1::Namespace { name, ..wanted }),
+        NamespaceVerb::Create => create(change, v1::Namespace { name, ..wanted }),
+        NamespaceVerb::Set => set(change, v1::Namespace { name, ..wanted }),
         NamespaceVerb::Delete => delete(change, &name, false),
         NamespaceVerb::DeleteWithEntries => delete(change, &name, true),
-        NamespaceVerb::Unspecified => Err(invalid(
+        NamespaceVerb::Grant | NamespaceVerb::Revoke | NamespaceVerb::Unspecified => Err(invalid(
             "namespace.invalid",
             "the command does not say what to do with the namespace",
         )),
     }
 }
 
+/// Creates a namespace. If `row` lists the host that creates it, the namespace is granted to that host.
+fn create(change: &mut StateChange<'_>, row: v1::Namespace) -> CatalogCommandResult {
+    let Some(host) = row.hosts.first().cloned() else {
+        return set(change, row);
+    };
+    namespace_grant::check_creator(change.state, &host)?;
+    let name = row.name.clone();
+    let outcome = set(change, row)?;
+    namespace_grant::add_host(change, &name, &host);
+    Ok(outcome)
+}
+
+/// Writes the description and metadata of a namespace. Its hosts stay unchanged.
 fn set(change: &mut StateChange<'_>, mut row: v1::Namespace) -> CatalogCommandResult {
+    row.hosts.clear();
     if row.encoded_len() > NAMESPACE_BYTES_MAX {
         let text = format!("description and metadata may have {NAMESPACE_BYTES_MAX} bytes");
         return Err(invalid("namespace.invalid", text));
@@ -59,6 +79,7 @@ fn set(change: &mut StateChange<'_>, mut row: v1::Namespace) -> CatalogCommandRe
     let key = keys::name(&row.name);
     match change.state.namespaces.get(&key) {
         Some(before) => {
+            row.hosts.clone_from(&before.hosts);
             row.create_index = before.create_index;
             row.modify_index = before.modify_index;
             if row == **before {
@@ -122,6 +143,10 @@ fn delete(change: &mut StateChange<'_>, name: &str, with_entries: bool) -> Catal
     });
     let changes = changes.collect();
     config_entry::batch(change, &v1::ConfigEntryBatch { changes })?;
+    let row = change.state.namespaces.get(name);
+    if row.is_some_and(|row| !row.hosts.is_empty()) {
+        change.mark_acl_tokens_changed();
+    }
     change.state.namespaces.remove(name);
     mark_changed(change);
     Ok(applied(true))

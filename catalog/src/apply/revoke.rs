@@ -108,6 +108,7 @@ fn remove_credentials(
         );
         delete_token(change, row, &token);
     }
+    super::namespace_grant::remove_host_everywhere(change, &command.node);
     add_services(row, held_services(change.state, &command.node));
     change
         .state

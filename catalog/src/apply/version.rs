@@ -6,7 +6,10 @@
 use weft_proto::v1;
 use weft_proto::v1::stamped::Command;
 
-use crate::acl::identity::NAMESPACE_READ_TEMPLATE;
+use crate::acl::identity::{
+    DOCKER_HOST_TEMPLATE, NAMESPACE_READ_TEMPLATE, NAMESPACE_WRITE_TEMPLATE,
+    READ_ALL_NAMESPACES_TEMPLATE,
+};
 use crate::config_entry::Kind;
 use crate::config_entry::namespaces::STORED_NAMESPACE;
 use crate::machine::MACHINES_MIN_VERSION;
@@ -122,12 +125,21 @@ fn lists_services(command: &v1::JoinTokenCommand) -> bool {
     matches!(&command.op, Some(v1::join_token_command::Op::Create(create)) if !create.services.is_empty() || !create.gateways.is_empty())
 }
 
+const TEMPLATES_OF_VERSION_7: [&str; 4] = [
+    NAMESPACE_READ_TEMPLATE,
+    NAMESPACE_WRITE_TEMPLATE,
+    READ_ALL_NAMESPACES_TEMPLATE,
+    DOCKER_HOST_TEMPLATE,
+];
+
 fn has_fields_of_version_7(command: &Command) -> bool {
     use v1::machine_command::Op;
     let names_namespaces = |allowed: &Option<v1::MachineServices>| {
-        allowed
-            .as_ref()
-            .is_some_and(|allowed| !allowed.read_namespaces.is_empty())
+        allowed.as_ref().is_some_and(|allowed| {
+            allowed.docker_host
+                || !allowed.read_namespaces.is_empty()
+                || !allowed.namespaces.is_empty()
+        })
     };
     match command {
         Command::Acl(v1::AclCommand {
@@ -136,12 +148,17 @@ fn has_fields_of_version_7(command: &Command) -> bool {
         }) => token
             .templated_policies
             .iter()
-            .any(|policy| policy.template_name == NAMESPACE_READ_TEMPLATE),
+            .any(|policy| TEMPLATES_OF_VERSION_7.contains(&policy.template_name.as_str())),
+        Command::Namespace(command) => command.namespace.iter().any(|row| !row.hosts.is_empty()),
         Command::RevokeNode(revoke) => !revoke.datacenter.is_empty(),
         Command::RestoreCommit(commit) => !commit.datacenter.is_empty(),
         Command::JoinToken(v1::JoinTokenCommand {
             op: Some(v1::join_token_command::Op::Create(create)),
-        }) => !create.read_namespaces.is_empty(),
+        }) => {
+            create.docker_host
+                || !create.read_namespaces.is_empty()
+                || !create.namespaces.is_empty()
+        }
         Command::Machine(v1::MachineCommand { op: Some(op) }) => match op {
             Op::LeafIssued(_) | Op::CutOff(_) => true,
             Op::ChangeServices(change) => {

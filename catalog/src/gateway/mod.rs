@@ -9,6 +9,7 @@
 mod acme;
 mod api_listeners;
 pub mod bind;
+mod host_routes;
 mod hostname;
 mod http_rules;
 mod ingress;
@@ -21,6 +22,7 @@ mod tests;
 use weft_proto::json::JsonWriter;
 use weft_proto::service_name::ServiceName;
 
+pub use host_routes::{HostRouteRefusal, check_host_route};
 pub use state::BoundApiGateway;
 
 use crate::config_entry::api_gateway::RetryFilter;

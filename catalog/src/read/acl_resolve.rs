@@ -69,6 +69,7 @@ impl CatalogState {
             templated_policies: &token.templated_policies,
         };
         let mut sources = own.sources(acl, datacenter);
+        sources.extend(self.grant_sources(token, datacenter));
         let roles = token.role_ids.iter();
         for role in roles.filter_map(|id| acl.roles.get(keys::fold(id).as_ref())) {
             let grants = AclGrants {
@@ -145,11 +146,7 @@ impl AclGrants<'_> {
                 identity::template_rules(template, variable)
             };
             if let Some(rules) = rules.filter(|_| applies(&policy.datacenters)) {
-                let name = match variable.as_str() {
-                    "" => format!("templated policy {template:?}"),
-                    variable => format!("templated policy {template:?} for {variable:?}"),
-                };
-                add(name, rules);
+                add(identity::template_source_name(template, variable), rules);
             }
         }
         sources

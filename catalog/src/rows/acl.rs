@@ -19,6 +19,11 @@ impl StateChange<'_> {
         Arc::make_mut(&mut self.state.acl)
     }
 
+    /// Invalidates cached permissions after a change outside the ACL tables, such as the grant of a namespace.
+    pub(crate) fn mark_acl_tokens_changed(&mut self) {
+        self.acl_tables().indexes.tokens = self.index;
+    }
+
     /// Inserts or replaces a token.
     pub(crate) fn put_acl_token(&mut self, token: v1::AclToken) {
         let key = keys::name(&token.accessor_id);

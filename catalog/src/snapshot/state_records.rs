@@ -131,7 +131,8 @@ impl CatalogState {
             && !(self.join_tokens.is_empty()
                 && self.machines.is_empty()
                 && self.revoked_nodes.is_empty()
-                && self.leaf_holders.is_empty())
+                && self.leaf_holders.is_empty()
+                && self.namespaces.values().all(|row| row.hosts.is_empty()))
     }
 
     fn meta(&self) -> StateMetadata {

@@ -29,6 +29,8 @@ impl World {
     fn create_token(&mut self, id: &str, secret: u8, node: &str) -> String {
         self.apply(Op::Create(v1::JoinTokenCreate {
             read_namespaces: Vec::new(),
+            docker_host: false,
+            namespaces: Vec::new(),
             gateways: Default::default(),
             group: None,
             services: Default::default(),
@@ -120,6 +122,8 @@ fn create_with_invalid_fields_is_rejected() {
     let mut world = World::default();
     let whole = v1::JoinTokenCreate {
         read_namespaces: Vec::new(),
+        docker_host: false,
+        namespaces: Vec::new(),
         group: None,
         gateways: Default::default(),
         services: Default::default(),

@@ -1,6 +1,7 @@
 //! Tests for machines that join with a group token, depart, and rejoin using the grant in their certificate.
 
 mod delegation;
+mod docker_hosts;
 mod revocations;
 
 use bytes::Bytes;

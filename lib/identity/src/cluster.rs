@@ -58,6 +58,8 @@ pub struct InitRequest {
     pub days: u32,
     /// Whether to enable ACLs with the default policy `deny` and create the initial tokens.
     pub acl: bool,
+    /// Whether the servers' tokens are those of Docker hosts that may run the built-in gateway (ADR 76).
+    pub docker_host: bool,
     /// Value of `ports.https`. A value of -1 disables HTTPS.
     pub https_port: i32,
     /// Whether to overwrite files from an earlier run, which invalidates that run's certificates.
@@ -77,6 +79,7 @@ impl InitRequest {
             servers,
             days: 365,
             acl: true,
+            docker_host: false,
             https_port: 8501,
             force: false,
         }
@@ -204,7 +207,7 @@ pub fn init(request: &InitRequest, now: UnixMillis) -> Result<InitSummary, InitE
         if let Some(tokens) = &tokens {
             config
                 .reveal_mut()
-                .push_str(&tokens.configuration(&member.server.name));
+                .push_str(&tokens.configuration(&member.server.name, request.docker_host));
         }
         files::write(&member.config, config.reveal().as_bytes(), PRIVATE_FILE)?;
     }

@@ -13,6 +13,8 @@ pub struct CreatedJoinTokenResponse {
     pub expires_at: String,
     /// Absent if there are no additional namespaces, or if the server is too old to support them.
     pub read_namespaces: Option<Vec<String>>,
+    /// False if the server is too old to support Docker hosts.
+    pub docker_host: bool,
 }
 
 /// A join token in the list.
@@ -32,6 +34,8 @@ pub struct JoinTokenEntry {
     pub services: Vec<String>,
     pub gateways: Vec<String>,
     pub read_namespaces: Vec<String>,
+    pub docker_host: bool,
+    pub namespaces: Vec<String>,
     pub created_at: String,
     pub expires_at: String,
 }

@@ -19,6 +19,9 @@ pub struct NamespaceDefinitionRecord {
         skip_serializing_if = "BTreeMap::is_empty"
     )]
     pub meta: BTreeMap<String, String>,
+    /// The nodes to which the namespace is granted. An update does not change them.
+    #[serde(skip_serializing)]
+    pub hosts: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub create_index: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]

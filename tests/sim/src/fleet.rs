@@ -177,6 +177,8 @@ impl SimulatedFleet {
         let id = format!("token-{}", self.log_index);
         let create = v1::JoinTokenCreate {
             read_namespaces: Vec::new(),
+            docker_host: false,
+            namespaces: Vec::new(),
             secret_hash: hash(&id),
             id: id.clone(),
             node,

@@ -137,7 +137,7 @@ fn only_namespaced_identity_grants_access_to_namespace() {
         "rrwr--"
     );
     let names_no_namespace =
-        |template: &&identity::TemplateInfo| template.name != identity::NAMESPACE_READ_TEMPLATE;
+        |template: &&identity::TemplateInfo| !template.template.contains("namespace");
     for template in identity::TEMPLATES.iter().filter(names_no_namespace) {
         let rules = identity::template_rules(template.name, "db").unwrap();
         assert!(

@@ -188,17 +188,20 @@ fn node_identity(raw: &RawNodeIdentity, datacenter: &str) -> Result<v1::AclNodeI
     })
 }
 
-fn templated_policy(name: &str) -> Result<v1::AclTemplatedPolicy, String> {
+/// Parses `TEMPLATE`, or `TEMPLATE:NAME` for a template that needs a name.
+fn templated_policy(text: &str) -> Result<v1::AclTemplatedPolicy, String> {
+    let (name, variable) = text.split_once(':').unwrap_or((text, ""));
     let is_usable = TEMPLATES
         .iter()
-        .any(|template| template.name == name && !template.needs_name);
+        .any(|template| template.name == name && template.needs_name != variable.is_empty());
     if !is_usable {
         return Err(format!(
-            "templated policy {name:?} does not exist or needs a name; builtin/dns needs none"
+            "templated policy {text:?} does not exist or needs a name, as in builtin/service:web; builtin/dns needs none"
         ));
     }
     Ok(v1::AclTemplatedPolicy {
         template_name: name.to_owned(),
+        variable_name: variable.to_owned(),
         ..v1::AclTemplatedPolicy::default()
     })
 }

@@ -17,6 +17,8 @@ use crate::instances::tests::container;
 struct FakeApi {
     stored: Mutex<BTreeMap<String, Value>>,
     refusal: Mutex<Option<(StatusCode, String)>>,
+    /// The access to services that the token lacks.
+    denied_access: Mutex<&'static str>,
 }
 
 #[async_trait]
@@ -35,6 +37,10 @@ impl AgentHttpApi for FakeApi {
                 Some(refusal) => return Ok(refusal),
                 None => _ = stored.insert(format!("{path}/{}", text(&body["Name"])), body),
             },
+            (Method::POST, "/v1/internal/acl/authorize") => {
+                let is_denied = body[0]["Access"] == *self.denied_access.lock();
+                return Ok((StatusCode::OK, json!([{"Allow": !is_denied}]).to_string()));
+            }
             (Method::PUT, _) => {
                 for operation in body.as_array().unwrap() {
                     let entry = &operation["Entry"];
@@ -292,6 +298,47 @@ async fn namespace_creation_failure_affects_only_dependent_containers() {
     }
     *host.api.refusal.lock() = None;
     assert_eq!(host.run(&["live/db", "test/db"]).await, "db test/db");
+}
+
+#[tokio::test]
+async fn docker_host_registers_nothing_until_namespace_is_granted() {
+    let mut host = TestHost::new(true);
+    let token = json!({"NodeIdentities": [{"NodeName": "host-2"}], "TemplatedPolicies": [{"TemplateName": "builtin/docker-host"}]});
+    let path = "/v1/acl/token/self".to_owned();
+    host.api.stored.lock().insert(path, token);
+    *host.api.denied_access.lock() = "write";
+    let db = ["shop/db weft.allow=web"];
+    let refusal = host.run(&db).await;
+    assert!(
+        refusal.ends_with("run: weft namespace grant -node=host-2 shop"),
+        "{refusal}"
+    );
+    assert!(host.entry("service-intentions/shop/db").is_null());
+    *host.api.denied_access.lock() = "";
+    assert_eq!(host.run(&db).await, "shop/db");
+    assert_eq!(host.allowed("shop/db"), "shop/web");
+    *host.api.denied_access.lock() = "write";
+    host.writer.forget_denied().await;
+    host.run(&db).await;
+    assert!(host.problems("shop/db").contains("is not granted"));
+}
+
+#[tokio::test]
+async fn unreadable_namespace_is_reported_with_command_for_dns_token() {
+    let mut host = TestHost::new(true);
+    let path = "/v1/acl/token/self".to_owned();
+    host.api
+        .stored
+        .lock()
+        .insert(path, json!({"AccessorID": "a1"}));
+    *host.api.denied_access.lock() = "read";
+    assert_eq!(host.run(&["shop/db"]).await, "shop/db");
+    let problem = host.problems("shop/db");
+    assert!(
+        problem.contains("weft acl token update -accessor-id=a1 "),
+        "{problem}"
+    );
+    assert!(!problem.contains("join token"), "{problem}");
 }
 
 #[tokio::test]

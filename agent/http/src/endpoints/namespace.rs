@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Method, StatusCode};
+use weft_catalog::acl::docker_host::is_docker_host;
 use weft_catalog::acl::{AclAccess, AclResource};
 use weft_catalog::{ReadTrace, version_refusal};
 use weft_cluster::{ReadConsistency, RelayBody};
@@ -33,14 +34,32 @@ const MISSING_NAME: &str = "Missing namespace name";
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) async fn create(mut call: ApiCall) -> Result<ApiReply, ApiError> {
-    let namespace = written(&mut call, "").await?;
+    let mut namespace = written(&mut call, "").await?;
     // Write access to all services in the namespace is also sufficient, because agents and controllers create
     // namespaces for their projects without operator permissions.
     let authorizer = call.guard.authorizer();
     if !authorizer.allows_all_in(&namespace.name, AclResource::Service, AclAccess::Write) {
-        require_operator(&call)?;
+        namespace
+            .hosts
+            .extend(creating_host(&call, &namespace.name));
+        if namespace.hosts.is_empty() {
+            require_operator(&call)?;
+        }
     }
     set(&call, NamespaceVerb::Create, namespace).await
+}
+
+/// Returns the Docker host that may create the namespace for itself (ADR 76), or `None` if the caller is not a Docker
+/// host or a rule denies it the namespace.
+fn creating_host(call: &ApiCall, name: &str) -> Option<v1::NamespaceHost> {
+    let authorizer = call.guard.authorizer();
+    let token = authorizer.token().filter(|token| is_docker_host(token))?;
+    let deps = &call.api.deps;
+    let state = deps.backend.state();
+    let host = state.host_of_token(&token.accessor_id, &deps.info.datacenter)?;
+    authorizer
+        .allows_all_in(name, AclResource::Service, AclAccess::Read)
+        .then_some(host)
 }
 
 pub(crate) async fn update(mut call: ApiCall) -> Result<ApiReply, ApiError> {
@@ -80,7 +99,7 @@ pub(crate) async fn get(call: ApiCall) -> Result<ApiReply, ApiError> {
         let default = default_namespace();
         let mut all = answer.rows.iter().map(|row| &***row).chain([&default]);
         let reply = match all.find(|row| row.name == name && may_see(&call, row)) {
-            Some(row) => ApiReply::json_from(|json| write(json, row)),
+            Some(row) => ApiReply::json_from(|json| write(json, &call, row)),
             None => ApiError::not_found(
                 "namespace.unknown",
                 format!("Namespace not found: {name:?}"),
@@ -106,7 +125,8 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
             }
             is_shown
         });
-        let reply = ApiReply::json_from(|json| json.list(shown, write));
+        let reply =
+            ApiReply::json_from(|json| json.list(shown, |json, row| write(json, &call, row)));
         ReadResult::coarse(answer.index.get(), reply)
     })
     .await
@@ -230,9 +250,12 @@ async fn set(
     let trace = ReadTrace::off();
     let rows = state.read(&trace).namespaces().rows;
     let stored = rows.iter().find(|row| row.name == namespace.name);
+    if let Some(row) = stored {
+        namespace.hosts.clone_from(&row.hosts);
+    }
     (namespace.create_index, namespace.modify_index) =
         stored.map_or((index, index), |row| (row.create_index, row.modify_index));
-    Ok(ApiReply::json_from(|json| write(json, &namespace)))
+    Ok(ApiReply::json_from(|json| write(json, call, &namespace)))
 }
 
 /// Applies a namespace command and returns the index of the write.
@@ -263,7 +286,14 @@ fn default_namespace() -> v1::Namespace {
     }
 }
 
-fn write(json: &mut JsonWriter, namespace: &v1::Namespace) {
+fn write(json: &mut JsonWriter, call: &ApiCall, namespace: &v1::Namespace) {
+    let nodes = namespace.hosts.iter().map(|host| host.node.clone());
+    let nodes: Vec<_> = nodes
+        .filter(|node| {
+            call.guard
+                .allows(AclResource::Node, node.as_bytes(), AclAccess::Read)
+        })
+        .collect();
     json.object(|json| {
         json.key("Name").string(&namespace.name);
         json.key("Description").string(&namespace.description);
@@ -271,6 +301,9 @@ fn write(json: &mut JsonWriter, namespace: &v1::Namespace) {
         json.key("ACLs")
             .raw(r#"{"PolicyDefaults":[],"RoleDefaults":[]}"#);
         json.key("Meta").string_map(&namespace.meta);
+        if !nodes.is_empty() {
+            json.key("Hosts").strings(&nodes);
+        }
         json.key("CreateIndex").number(namespace.create_index);
         json.key("ModifyIndex").number(namespace.modify_index);
     });

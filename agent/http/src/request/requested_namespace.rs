@@ -76,6 +76,7 @@ const CLUSTER_WIDE_PATHS: &[&str] = &[
     "/v1/operator/join-token/",
     "/v1/operator/join-tokens",
     "/v1/operator/keyring",
+    "/v1/operator/namespace-grant/",
     "/v1/operator/raft/",
     "/v1/operator/revoked",
     "/v1/operator/tls/",

@@ -83,7 +83,7 @@ impl Fleet {
         self.catalog.state()
     }
 
-    fn revoke_with_credentials(&mut self, accessor_ids: &[&str]) {
+    pub(super) fn revoke_with_credentials(&mut self, accessor_ids: &[&str]) {
         self.now += MINUTE;
         let command = v1::RevokeNode {
             node: "IP-1".into(),
@@ -152,13 +152,13 @@ impl Fleet {
         self.state().machine_grant("ip-1", &hash(1)).unwrap()
     }
 
-    fn save(&self) -> Vec<u8> {
+    pub(super) fn save(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         snapshot::write(self.state(), &mut bytes).unwrap();
         bytes
     }
 
-    fn restore(&mut self, archive: &[u8]) -> String {
+    pub(super) fn restore(&mut self, archive: &[u8]) -> String {
         self.restore_as(archive, false)
     }
 

@@ -71,9 +71,17 @@ impl FirstTokens {
     ///
     /// The server's agent token can write its own node and read the catalog for DNS. These are the same permissions
     /// that a machine receives when it joins with a join token.
-    pub(super) fn configuration(&self, server: &str) -> String {
+    pub(super) fn configuration(&self, server: &str, is_docker_host: bool) -> String {
         let own = self.servers.iter().find(|(name, _)| name == server);
         let own = hcl_string(own.map_or("", |(_, token)| token.secret.reveal().as_str()));
+        let (registration, templates) = if is_docker_host {
+            (
+                format!("\n    config_file_service_registration = {own}"),
+                r#"templated_policies = ["builtin/dns", "builtin/docker-host", "builtin/api-gateway:weft-edge"]"#,
+            )
+        } else {
+            (String::new(), r#"templated_policies = ["builtin/dns"]"#)
+        };
         let mut text = format!(
             r#"
 # Requests need a token. The first one was in the output of `weft init`: here is only its hash.
@@ -84,7 +92,7 @@ acl {{
   readable_secrets         = false
   tokens {{
     agent = {own}
-    dns   = {own}
+    dns   = {own}{registration}
   }}
   initial_tokens = [
 "#
@@ -93,7 +101,7 @@ acl {{
         text += &self.management.entry("Initial Management Token", &grants);
         for (name, token) in &self.servers {
             let node = format!("node_identities = [{{ node_name = {} }}]", hcl_string(name));
-            let grants = [node.as_str(), r#"templated_policies = ["builtin/dns"]"#];
+            let grants = [node.as_str(), templates];
             text += &token.entry(&format!("Agent token of {name}"), &grants);
         }
         text.push_str("  ]\n}\n");

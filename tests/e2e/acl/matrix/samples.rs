@@ -274,6 +274,8 @@ pub(crate) const SAMPLES: &[Sample] = &[
     deny("DELETE", "/v1/operator/revoked/", "none", "", "operator = \"write\"\nacl = \"write\""),
     deny("GET", "/v1/operator/revoked", "", "", OPERATOR_READ),
     Sample { tail: "n1?key=00&joined=0", ..open("GET", "/v1/internal/machine-certificate/", "") },
+    deny("PUT", "/v1/operator/namespace-grant/", "shop?node=none", "", ACL_WRITE),
+    deny("DELETE", "/v1/operator/namespace-grant/", "shop?node=none", "", ACL_WRITE),
     deny("GET", "/v1/operator/join-tokens", "", "", OPERATOR_READ),
     deny("DELETE", "/v1/operator/join-token/", "none", "", OPERATOR_WRITE),
     deny("GET", "/v1/operator/keyring", "", "", KEYRING_READ),

@@ -20,6 +20,7 @@ use weft_proto::service_name::{ServiceName, WILDCARD, key_in};
 use weft_proto::v1::{self, ConfigEntryVerb, stamped::Command};
 
 use super::config_plan::{self, PlannedChange};
+use super::host_entries::{check_route, is_host_entry, owning_service};
 use super::proxy_wait::{ConcernedProxies, ProxyWait};
 use crate::endpoints::operator::upgrade::require_enforcement;
 use crate::endpoints::ui::service_links::destinations;
@@ -90,6 +91,7 @@ pub(super) fn authorized_entry(
         .check_at(call.api.deps.clock.wall())
         .map_err(refused)?;
     authorize_destinations(call, &entry)?;
+    check_route(call, &entry)?;
     require_enforcement(call, &entry)?;
     Ok((entry, expired))
 }
@@ -101,6 +103,13 @@ pub(super) fn require_access(
     name: &str,
     access: AclAccess,
 ) -> Result<(), ApiError> {
+    if is_host_entry(call, kind, name) {
+        return call.guard.require(
+            AclResource::Service,
+            owning_service(kind, name).as_bytes(),
+            access,
+        );
+    }
     call.guard
         .require(kind.resource(), name.as_bytes(), access)?;
     if needs_service_permission(kind.resource(), name) {
@@ -428,9 +437,11 @@ fn is_read_by_services(call: &ApiCall, kind: Kind, name: &str) -> bool {
 /// Returns the resource types on which the caller needs read access in order to read the entry with the qualified name
 /// `name`.
 fn read_resources(call: &ApiCall, kind: Kind, name: &str) -> impl Iterator<Item = AclResource> {
-    let own = kind
-        .read_resource()
-        .filter(|_| !is_read_by_services(call, kind, name));
+    let own = match kind {
+        Kind::HttpRoute if is_host_entry(call, kind, name) => Some(AclResource::Service),
+        _ if is_read_by_services(call, kind, name) => None,
+        _ => kind.read_resource(),
+    };
     let service = own.filter(|own| needs_service_permission(*own, name));
     own.into_iter().chain(service.map(|_| AclResource::Service))
 }

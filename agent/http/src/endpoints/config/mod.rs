@@ -6,5 +6,6 @@ pub(crate) mod config_plan;
 pub(crate) mod config_txn;
 pub(crate) mod discovery_chain;
 mod gateway_problems;
+mod host_entries;
 pub(crate) mod merge_central_config;
 pub(crate) mod proxy_wait;

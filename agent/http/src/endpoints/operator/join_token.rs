@@ -16,10 +16,11 @@ use weft_proto::clock::rfc3339;
 use weft_proto::duration;
 use weft_proto::ids::{self, UnixMillis};
 use weft_proto::json::{JsonObject, JsonWriter};
-use weft_proto::service_name::{is_default, parse_namespace};
+use weft_proto::service_name::{DEFAULT_NAMESPACE, is_default, parse_namespace};
 use weft_proto::v1::join_token_command::Op;
 use weft_proto::v1::{self, stamped::Command};
 
+use super::namespace_grant::require_support;
 use crate::endpoints::acl::names::is_service_identity_name;
 use crate::request::blocking::{ReadFeatures, ReadResult, read};
 use crate::request::body::schemas;
@@ -59,6 +60,8 @@ pub(crate) async fn create(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let allowed = requested_services(&body, "")?;
     authorize_services(&call, &allowed.services, &allowed.gateways)?;
     authorize_namespaces(&call, &allowed.read_namespaces).await?;
+    let namespaces = granted_namespaces(&call, &body).await?;
+    let docker_host = namespaces.is_some();
     let ttl = body.duration("TTL")?.unwrap_or(ttl_default);
     let ttl_millis = saturating_millis(ttl);
     if !(1_000..=ttl_millis_max).contains(&ttl_millis) {
@@ -92,6 +95,8 @@ pub(crate) async fn create(mut call: ApiCall) -> Result<ApiReply, ApiError> {
         services: allowed.services,
         gateways: allowed.gateways,
         read_namespaces: allowed.read_namespaces.clone(),
+        docker_host,
+        namespaces: namespaces.unwrap_or_default(),
         group: group.clone(),
     };
     let command = Command::JoinToken(v1::JoinTokenCommand {
@@ -112,10 +117,55 @@ pub(crate) async fn create(mut call: ApiCall) -> Result<ApiReply, ApiError> {
             if !allowed.read_namespaces.is_empty() {
                 json.key("ReadNamespaces").strings(&allowed.read_namespaces);
             }
+            if docker_host {
+                json.key("DockerHost").boolean(true);
+            }
             json.key("Token").string(&ticket.text);
             json.key("ExpiresAt").string(&rfc3339(UnixMillis(expires)));
         });
     }))
+}
+
+/// Parses and authorizes `DockerHost` and `Namespaces`. Returns the namespaces that are granted to the Docker host, or
+/// `None` if the token is not for a Docker host.
+async fn granted_namespaces(
+    call: &ApiCall,
+    body: &JsonObject<'_>,
+) -> Result<Option<Vec<String>>, ApiError> {
+    let invalid =
+        |text: String| ApiError::bad_request("namespace.invalid", format!("Namespaces: {text}"));
+    let mut names = body.texts("Namespaces")?;
+    if !body.flag("DockerHost")? {
+        return match names[..] {
+            [] => Ok(None),
+            _ => Err(invalid(
+                "only a Docker host is granted namespaces: set DockerHost".to_owned(),
+            )),
+        };
+    }
+    // The host's namespaces are not known in advance, so no narrower permission covers them.
+    call.guard
+        .require(AclResource::Acl, b"", AclAccess::Write)?;
+    if names.len() > MACHINE_SERVICES_MAX {
+        return Err(invalid(format!(
+            "at most {MACHINE_SERVICES_MAX} are allowed"
+        )));
+    }
+    call.barrier(ReadConsistency::Default).await?;
+    require_support(call)?;
+    let state = call.api.deps.backend.state();
+    for name in &mut names {
+        let namespace = parse_namespace(name).map_err(|why| invalid(why.to_string()))?;
+        state.require_namespace(&namespace)?;
+        *name = if namespace.is_empty() {
+            DEFAULT_NAMESPACE.to_owned()
+        } else {
+            namespace
+        };
+    }
+    names.sort();
+    names.dedup();
+    Ok(Some(names))
 }
 
 /// Parses the group settings (`NodePrefix` and `MaxUses`). Returns `None` if the token is for the single node `node`.
@@ -156,7 +206,7 @@ pub(super) fn requested_services(
     let mut allowed = v1::MachineServices {
         services: body.texts(&format!("{prefix}Services"))?,
         gateways: body.texts(&format!("{prefix}Gateways"))?,
-        read_namespaces: Vec::new(),
+        ..v1::MachineServices::default()
     };
     let field = format!("{prefix}ReadNamespaces");
     for text in body.texts(&field)? {
@@ -277,10 +327,14 @@ fn row(json: &mut JsonWriter, token: &v1::JoinToken, now: u64) {
             ("Services", &token.services),
             ("Gateways", &token.gateways),
             ("ReadNamespaces", &token.read_namespaces),
+            ("Namespaces", &token.namespaces),
         ] {
             if !names.is_empty() {
                 json.key(key).strings(names);
             }
+        }
+        if token.docker_host {
+            json.key("DockerHost").boolean(true);
         }
         json.key("CreatedAt")
             .string(&rfc3339(UnixMillis(token.created_millis)));

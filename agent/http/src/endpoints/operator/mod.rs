@@ -10,6 +10,7 @@ pub(crate) mod join_token;
 pub(crate) mod keyring;
 pub(crate) mod machine;
 pub(crate) mod migration;
+pub(crate) mod namespace_grant;
 pub(crate) mod replicated_rows;
 pub(crate) mod revoke;
 pub(crate) mod upgrade;

@@ -221,7 +221,7 @@ static SESSION_CHECK: BodySchema = BodySchema {
 pub(crate) static NAMESPACE: BodySchema = BodySchema {
     values: &["Name", "Description", "Meta", "Partition"],
     nested: &[("ACLs", Object(&NAMESPACE_ACLS))],
-    tolerated: &[("DeletedAt", Text)],
+    tolerated: &[("DeletedAt", Text), ("Hosts", List)],
     includes: &[&INDEXES],
     ..BodySchema::EMPTY
 };

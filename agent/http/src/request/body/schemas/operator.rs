@@ -37,6 +37,8 @@ pub(crate) static JOIN_TOKEN: BodySchema = BodySchema {
         "Services",
         "Gateways",
         "ReadNamespaces",
+        "DockerHost",
+        "Namespaces",
         "Namespace",
     ],
     ..BodySchema::EMPTY
