@@ -31,6 +31,37 @@ docker_start() {
   return 1
 }
 
+# docker_second_host HOME starts a second daemon in namespaces of its own, as the host `host-2` at 192.0.2.2 with the
+# images of this host. This host gets the address 192.0.2.1. HOME/bin/ssh substitutes for `ssh host-2 COMMAND`.
+docker_second_host() {
+  local pid
+  mkdir -p "$1/bin"
+  ip link add lan type veth peer name lan2
+  ip address add 192.0.2.1/24 dev lan
+  ip link set lan up
+  ip route add default via 192.0.2.2
+  # Docker also sees the mounts that its own /run hides, and rejects them unless they are shared.
+  # shellcheck disable=SC2016 # The inner shell expands its arguments.
+  unshare --net --mount --uts --pid --fork --mount-proc --kill-child bash -ec '. "$0/docker.sh"
+    mount --make-rshared /; docker_prepare; hostname host-2; touch "$1/prepared"
+    until ip address add 192.0.2.2/24 dev lan2; do sleep 0.1; done
+    ip link set lan2 up; ip route add default via 192.0.2.1
+    dockerd & wait' "$DOCKER_TOOLS" "$1" >"$1/docker.log" 2>&1 &
+  pid=$!
+  until [ -e "$1/prepared" ]; do kill -0 $pid || return; sleep 0.1; done
+  ip link set lan2 netns $pid
+  cat >"$1/bin/ssh" <<END
+#!/bin/sh
+[ "\$1" = host-2 ] || { echo "ssh: unknown host \$1" >&2; exit 255; }
+shift
+exec nsenter -t $pid --net --mount --uts --pid=/proc/$pid/ns/pid_for_children env HOME="$1" sh -c "cd; \$*"
+END
+  chmod +x "$1/bin/ssh"
+  PATH=$1/bin:$PATH
+  until ssh host-2 docker version >/dev/null 2>&1; do kill -0 $pid || return; sleep 0.1; done
+  docker save weft python nginx redis | ssh host-2 docker load >/dev/null
+}
+
 # docker_weft_image BUILD-FOLDER builds the image `weft` from prebuilt binaries. Nothing is pulled.
 docker_weft_image() {
   local files

@@ -125,7 +125,8 @@ def run(page, weft, wrap, records):
         }
         command = [*wrap, "sh", "-c", 'ip link set lo up && bash "$0"; exit', top / "page.sh"]
         child = subprocess.Popen(command, cwd=top / "work", env=env, stdin=subprocess.DEVNULL, start_new_session=True)
-        limit = CLUSTER_PAGE_SECONDS_MAX if "kubernetes" in PREREQUISITE.findall(page.read_text()) else PAGE_SECONDS_MAX
+        has_cluster = {"kubernetes", "hosts"} & set(PREREQUISITE.findall(page.read_text()))
+        limit = CLUSTER_PAGE_SECONDS_MAX if has_cluster else PAGE_SECONDS_MAX
         try:
             code = child.wait(limit)
         except subprocess.TimeoutExpired:

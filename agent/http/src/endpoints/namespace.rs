@@ -288,10 +288,12 @@ fn default_namespace() -> v1::Namespace {
 
 fn write(json: &mut JsonWriter, call: &ApiCall, namespace: &v1::Namespace) {
     let nodes = namespace.hosts.iter().map(|host| host.node.clone());
+    let authorizer = call.guard.authorizer();
     let nodes: Vec<_> = nodes
         .filter(|node| {
-            call.guard
+            authorizer
                 .allows(AclResource::Node, node.as_bytes(), AclAccess::Read)
+                .allowed
         })
         .collect();
     json.object(|json| {

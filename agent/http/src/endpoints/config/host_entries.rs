@@ -39,7 +39,7 @@ pub(super) fn owning_service(kind: Kind, name: &str) -> &str {
 pub(super) fn check_route(call: &ApiCall, entry: &ParsedConfigEntry) -> Result<(), ApiError> {
     let authorizer = call.guard.authorizer();
     if entry.kind != Kind::HttpRoute
-        || !is_granted(call, &entry.name)
+        || !is_granted(call, &entry.service_name().to_string())
         || authorizer
             .allows(AclResource::Mesh, b"", AclAccess::Write)
             .allowed
