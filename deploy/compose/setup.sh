@@ -20,7 +20,7 @@ dir=${WEFT_HOST_DIR:-${HOME:?set HOME or WEFT_HOST_DIR}/.config/weft-host}
 case $dir in /*) dir=${dir%/} ;; *) dir=$PWD/${dir%/} ;; esac
 settings=$dir/weft.d
 ready_seconds=120
-token_file='' token='' email='' address='' node='' removes='' changed=''
+token_file='' token='' email='' address='' node='' removes='' changed='' has_applied=''
 
 die() { echo "error: $*" >&2; exit 1; }
 bad_usage() { echo "error: $*" >&2; usage >&2; exit 2; }
@@ -55,7 +55,7 @@ undo_settings() {
   for file in $changed; do
     mv "$settings/$file.before" "$settings/$file" 2>/dev/null || rm "$settings/$file"
   done
-  compose restart agent
+  [ -z "$has_applied" ] || compose restart agent
   echo "The earlier settings are in effect again." >&2
 }
 
@@ -186,6 +186,9 @@ join_token_file = "/etc/weft.d/join-token"'
 check_flags() {
   [ -z "$token" ] || [ -e "$settings/join.hcl" ] ||
     die "this host is the server of its own cluster. To join another cluster, first delete this one with: sh $0 -remove"
+  # The agent would join again under the token's name, and would lose its namespaces.
+  [ -z "$token" ] || [ "$token" = "$(cat "$settings/join-token")" ] || ! is_ready ||
+    die "this host has already joined a cluster, and the token was not used. To join again, first run: sh $0 -remove"
   [ -z "$node" ] || grep -qsx "node_name *= \"$node\"" "$settings/weft.hcl" "$settings/node.hcl" ||
     die "-node cannot rename a host that is set up. To start again, run: sh $0 -remove"
 }
@@ -206,16 +209,20 @@ check_settings() {
 $report"
 }
 
-# Waits until the cluster has a leader. Fails if the agent exits.
+# Succeeds if the agent reaches a leader, and on a server, if the management token and the mesh CA exist.
+is_ready() {
+  set -- catalog services
+  [ ! -e "$dir/management.token" ] || set -- connect ca get-config
+  WEFT_HTTP_TOKEN='' "$dir/bin/weft" "$@" </dev/null >/dev/null 2>&1
+}
+
+# Waits until the agent is ready. Fails if the agent exits.
 wait_until_ready() {
   agent=$(agent_id)
   restarts=$(docker inspect -f '{{.RestartCount}}' "$agent")
   [ -z "$is_new" ] || restarts=0
   end=$(($(date +%s) + ready_seconds))
-  probe="catalog services"
-  [ ! -e "$dir/management.token" ] || probe="connect ca get-config"
-  # shellcheck disable=SC2086 # The probe has several words.
-  until WEFT_HTTP_TOKEN='' "$dir/bin/weft" $probe </dev/null >/dev/null 2>&1; do
+  until is_ready; do
     if ! is_running "$agent" || [ "$(docker inspect -f '{{.RestartCount}}' "$agent")" != "$restarts" ]; then
       docker logs --tail 5 "$agent" >&2
       [ -z "$is_new" ] || remove_all >/dev/null
@@ -267,7 +274,7 @@ else
   trap undo_settings EXIT
   update_settings
   check_settings -only=pre.config
-  before=$(agent_id)
+  before=$(agent_id) has_applied=yes
   compose up -d
   [ -z "$changed" ] || [ "$before" != "$(agent_id)" ] || compose restart agent
 fi

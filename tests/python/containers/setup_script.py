@@ -116,18 +116,24 @@ def second_host():
     once("one more command", f"{create} >token; {join} <token", "has joined the mesh at 192.0.2.2", "exit 0")
     once("repeating succeeds", f"{join} <token", "exit 0")
     other = f"weft join-token create -node=host-3 -docker-host | {join}"
-    once("another host's token is undone", other, "The earlier settings are in effect again", "exit 1")
+    once("another host's token", other, "has already joined a cluster", "exit 1")
     once("a server does not join", f"{SETUP} -join-token-file=token", "server of its own cluster", "exit 1")
     run(second(f"{compose('blog')} up -d; {compose('shop')} up -d"))
     ping = "exec -T web redis-cli -h"
     soon("a new project needs no token", second(f"{compose('blog')} {ping} db ping"), "PONG")
     soon("a call to the other host", second(f"{compose('blog')} {ping} db.virtual.shop.ns.consul ping"), "PONG")
     soon("the same project is reported", "weft check", "weft namespace grant -node=host-2 shop")
-    outsider = "docker run --rm --network shop_default redis redis-cli -h db ping"
-    once("and is closed to outsiders", second(outsider), "Could not connect")
-    once("and to itself", second(f"{compose('shop')} {ping} db ping"), "Could not connect")
+    # A closed container drops packets, so curl reports a timeout.
+    connect = "curl -sS --connect-timeout 2 db:6379"
+    once("and is closed to outsiders", second(f"docker run --rm --network shop_default redis {connect}"), "exit 28")
+    once("and to itself", second(f"{compose('shop')} exec -T web {connect}"), "exit 28")
     run("weft namespace grant -node=host-2 shop")
     soon("the grant opens it", second(f"{compose('shop')} {ping} db ping"), "PONG")
+    typo = pathlib.Path(".config/weft-host/weft.d/typo.hcl")
+    typo.write_text("no_such_key = 1")
+    once("invalid settings", f"{SETUP} -acme-email=ops@shop.example", "no_such_key", "earlier settings", "exit 1")
+    typo.unlink()
+    once("change nothing", f"test ! -e {typo.parent}/gateway.hcl; weft members", "exit 0")
     once("a gateway is added later", f"{SETUP} -acme-email=ops@shop.example", "exit 0")
     soon("and listens", "curl -si 127.0.0.1", " 404 ")
 
