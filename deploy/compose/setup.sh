@@ -85,7 +85,7 @@ parse_flags() {
 check_docker() {
   command -v docker >/dev/null || die "Docker is not installed: the command docker is not on PATH"
   case ${DOCKER_HOST:-unix:} in unix:*) ;; *) die "DOCKER_HOST names another machine: run this script on the Docker host itself" ;; esac
-  options=$(docker info -f '{{.SecurityOptions}}' 2>&1) && docker ps -q >/dev/null 2>&1 ||
+  options=$(docker ps -q 2>&1 >/dev/null && docker info -f '{{.SecurityOptions}}' 2>&1) ||
     die "Docker does not respond: start Docker, and run this script as root or as a member of the group docker. $options"
   case $options in *rootless*) die "Docker runs rootless, so weft cannot capture the traffic of containers" ;; esac
   compose_command="docker compose"

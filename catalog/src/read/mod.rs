@@ -11,6 +11,7 @@ mod acl_resolve;
 mod config_entry;
 mod coordinate;
 pub(crate) mod destination;
+mod docker_host;
 mod imported;
 pub(crate) mod instance_set;
 mod intention;
