@@ -447,6 +447,7 @@ stage_containers() {
   current_docker_test docs.pages "$WEFT" tutorials/compose.md
   current_docker_test containers "$WEFT"
   current_docker_test containers.single_host "$WEFT"
+  current_docker_test containers.setup_script "$WEFT"
 }
 
 journey_compose() {

@@ -2,6 +2,7 @@
 
 mod agent_tokens;
 mod current_rights;
+mod docker_hosts;
 mod hidden_data;
 mod login;
 mod matrix;

@@ -49,6 +49,8 @@ const NOT_RUN: &[(&str, &str)] = &[
         "needs capabilities, and does not end by itself; tests/python/containers",
     ),
     ("weft containers", "needs Docker; the Compose tutorial"),
+    ("weft namespace grant", "needs a host; docker_hosts.rs"),
+    ("weft namespace revoke", "needs a host; docker_hosts.rs"),
     ("weft agent", "starts an agent"),
     (
         "weft revoke vm-7",
