@@ -45,10 +45,14 @@ def create_auth_method(cluster):
     """Creates the auth method `tasks`, and returns a bearer token for each service."""
     key = cluster.folder / "issuer.pem"
     subprocess.run(["openssl", "genrsa", "-out", key, "2048"], check=True, capture_output=True)
-    public = subprocess.run(["openssl", "rsa", "-in", key, "-pubout"], check=True, capture_output=True, text=True).stdout
+    public = subprocess.run(
+        ["openssl", "rsa", "-in", key, "-pubout"], check=True, capture_output=True, text=True
+    ).stdout
     config = {"JWTValidationPubKeys": [public], "ClaimMappings": {"svc": "svc"}}
     cluster.operator().put("/acl/auth-method", {"Name": "tasks", "Type": "jwt", "Config": config})
-    cluster.operator().put("/acl/binding-rule", {"AuthMethod": "tasks", "BindType": "service", "BindName": "${value.svc}"})
+    cluster.operator().put(
+        "/acl/binding-rule", {"AuthMethod": "tasks", "BindType": "service", "BindName": "${value.svc}"}
+    )
 
     def sign(service):
         claims = {"sub": "task", "svc": service, "iat": int(time.time()), "exp": int(time.time()) + 86_400}
@@ -133,14 +137,18 @@ class Fleet:
         }
         application = None
         if service == "api":
-            application = await applications.start(applications.answers(delay=0.02), "127.0.0.1", APPLICATION_PORTS + number)
+            application = await applications.start(
+                applications.answers(delay=0.02), "127.0.0.1", APPLICATION_PORTS + number
+            )
             variables |= {"PORT": APPLICATION_PORTS + number, "PROXY_PORT": PROXY_PORTS + number, "CHECK": "/health"}
         else:
             variables["UPSTREAMS"] = f"api:{UPSTREAM_PORTS + number}"
         environment = {f"WEFT_SIDECAR_{name}": str(value) for name, value in variables.items()}
         folder = self.cluster.folder
         sidecar = Program([folder / "weft", "sidecar"], folder / f"sidecar-{number}.log", env=environment)
-        await until_async(lambda: status_of(STATUS_PORTS + number, "/health"), 200, 2 * SOON, f"healthy sidecar {number}")
+        await until_async(
+            lambda: status_of(STATUS_PORTS + number, "/health"), 200, 2 * SOON, f"healthy sidecar {number}"
+        )
         return Task(number, sidecar, application)
 
     async def start_many(self, service, count):
