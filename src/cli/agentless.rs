@@ -28,7 +28,7 @@ pub(crate) struct SidecarArgs {
 #[derive(clap::Subcommand)]
 enum SidecarProbe {
     /// Check that the sidecar in this container has started, for a container's health check
-    #[command(after_help = "Examples:\n  weft sidecar ready")]
+    #[command(after_help = "Examples:\n  weft sidecar ready\n  weft sidecar ready -o json")]
     Ready(FormatArgs),
 }
 

@@ -34,7 +34,7 @@ enum ContainersCommand {
     /// For a project outside the mesh, the file adds the project to the mesh in audit mode. For a project in the mesh, the command observes
     /// its traffic, and the file allows the observed callers and ends audit mode. The command itself changes nothing.
     #[command(
-        after_help = "Examples:\n  weft containers labels shop\n  weft containers labels -duration=10m shop migrate\n  docker compose --profile '*' config --format json | weft containers labels -compose-config=- shop"
+        after_help = "Examples:\n  weft containers labels shop\n  weft containers labels -duration=10m shop migrate\n  weft containers labels -compose-config=config.json shop"
     )]
     Labels(labels::ContainerLabelsArgs),
 }

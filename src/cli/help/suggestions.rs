@@ -87,7 +87,7 @@ const SYNONYMS: &[(&[&str], &[&str])] = &[
     (&["dc", "datacenter"], &["catalog datacenters"]),
     (&["peer", "multicluster", "federation"], &["peering"]),
     (
-        &["sidecar", "inject", "mesh", "envoy"],
+        &["inject", "mesh", "envoy"],
         &["run", "proxy status", "connect envoy"],
     ),
     (&["dns", "dig", "resolve", "lookup"], &["explain dns"]),
