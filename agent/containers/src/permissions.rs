@@ -71,9 +71,12 @@ impl OwnToken {
     /// Describes how this DNS token obtains the permission to read `namespace`.
     pub(crate) fn dns_problem(&self, namespace: &str) -> String {
         let remedy = match self.accessor_id.as_str() {
-            "" => "set acl.tokens.dns to a token with the templated policies builtin/dns and builtin/read-all-namespaces".to_owned(),
+            "" => "set acl.tokens.dns to a token with the templated policies \
+                   builtin/dns and builtin/read-all-namespaces"
+                .to_owned(),
             id => format!(
-                "to allow that for all projects, run: {} -append-templated-policy=builtin/read-all-namespaces",
+                "to allow that for all projects, run: {} \
+                 -append-templated-policy=builtin/read-all-namespaces",
                 ShellCommand::new("weft acl token update").flag("accessor-id", id)
             ),
         };

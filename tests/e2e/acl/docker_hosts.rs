@@ -124,9 +124,10 @@ fn join_token_grants_namespace_to_agent_but_not_to_local_programs() {
     w.add_client(11);
     let node = w.node(11);
     let body = json!({"Node": node, "DockerHost": true, "Namespaces": ["shop"], "Gateways": ["weft-edge"]});
-    let without_acl_write = w.at(1).with_rules(
-        r#"operator = "write" node_prefix "" { policy = "write" } service_prefix "" { policy = "write" }"#,
-    );
+    let rules = r#"operator = "write"
+        node_prefix "" { policy = "write" }
+        service_prefix "" { policy = "write" }"#;
+    let without_acl_write = w.at(1).with_rules(rules);
     assert_eq!(
         put(&without_acl_write, "/v1/operator/join-token", &body),
         403
