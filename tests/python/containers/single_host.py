@@ -103,7 +103,7 @@ def start(weft):
 
 
 def labels():
-    expect("an unknown project", "weft containers labels shpo", "running projects: any-name,shop")
+    expect("an unknown project", "weft containers labels shpo", "did you mean shop?")
     run(f"{LABELS} >audit.yml; {shop('audit')} up -d -t 0")
     expect("calls pass in audit mode", f"{shop()} logs migrate", "PONG")
     expect("the list shows audit mode", "weft containers", "weft.audit lets")
