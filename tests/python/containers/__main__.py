@@ -429,7 +429,9 @@ class Checks(TextChecks):
         host.run_in_project("live", "store", "allow=front")
         host.run_in_project("test", "front")
         until(lambda: host.status("test-front"), "captured")
-        for target in ("store", "store.service.consul", "store.virtual.consul"):
+        # The project has no store of its own yet, so the name resolves as under plain Docker, and intentions apply.
+        self.now("another project's store denies the call", host.curl("test-front", "store"), "Connection reset")
+        for target in ("store.service.consul", "store.virtual.consul"):
             self.now(f"{target} is not another project's", host.curl("test-front", target), "Could not resolve")
         host.run_in_project("test", "store", "allow=front route=test.example")
         host.run_in_project("live", "front")
