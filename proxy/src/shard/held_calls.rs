@@ -18,7 +18,8 @@ use weft_base::Backoff;
 use weft_capture::{HEARTBEAT_INTERVAL, HeldCalls, HeldPacket, NetworkNamespace};
 use weft_proto::traffic_names::{OUTSIDE, UNKNOWN_DESTINATION};
 
-use super::connector::{TRIES, no_endpoint};
+use super::connector::attempt_budget::TRIES;
+use super::connector::no_endpoint;
 use super::container_call::{CalledAddress, ContainerCall, InstanceChoice, port_at};
 use super::destinations::CallDestination;
 use super::egress::{connect_outside, outside_failure};

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use weft_identity::ca::MeshVerifier;
 
 use super::connector::ConnectedEndpoint;
+use super::connector::attempt_budget::AttemptBudget;
 use super::container_call::ContainerCall;
 use super::open_connections::OutgoingHandle;
 use super::pools::{UpstreamConnection, WAITED};
@@ -100,12 +101,13 @@ impl ProxyShard {
             return refuse(local, &RefusalCause::new("proxy.limit"));
         };
         let mut tried = Vec::new();
+        let mut budget = AttemptBudget::default();
         // The last endpoint that refused the connection, and the outcome.
         let mut refusal: Option<(ConnectionOutcome, Endpoint)> = None;
         let (outcome, endpoint) = loop {
             let reached = self
                 .connector
-                .connect_to_endpoint(service, outbound, call, &mut tried)
+                .connect_to_endpoint(service, outbound, call, &mut tried, &mut budget)
                 .await;
             let ConnectedEndpoint {
                 connection,
@@ -154,6 +156,7 @@ impl ProxyShard {
             };
             // No application has received a byte, so another instance can serve the connection.
             local = unserved;
+            budget.record_failure();
             refusal = Some((outcome, endpoint));
         };
         let ends = ConnectionAddresses {

@@ -2,11 +2,13 @@
 //!
 //! The connector's methods for HTTP are in `http::request_attempt` and `http::application`.
 
+pub(super) mod attempt_budget;
 pub(super) mod external;
 
 use std::rc::Rc;
 use std::sync::Arc;
 
+use self::attempt_budget::AttemptBudget;
 use super::RefusalCause;
 use super::container_call::{ContainerCall, port_at};
 use super::context::ShardContext;
@@ -15,9 +17,6 @@ use super::picker::EndpointPicker;
 use super::pools::{ConnectionPools, UpstreamConnection, WAITED};
 use crate::balance::{Endpoint, EndpointKey};
 use crate::config::{MeshService, OutboundListener, UpstreamBranch};
-
-/// Maximum number of endpoints tried for one connection.
-pub(super) const TRIES: usize = 3;
 
 /// A connection to the endpoint that was selected for a call.
 pub(super) struct ConnectedEndpoint {
@@ -52,13 +51,14 @@ impl EndpointConnector {
         outbound: &OutboundListener,
         call: Option<&ContainerCall>,
         tried: &mut Vec<EndpointKey>,
+        budget: &mut AttemptBudget,
     ) -> Result<ConnectedEndpoint, RefusalCause> {
         let mut last = None;
         let branch = outbound
             .branches
             .first()
             .ok_or(RefusalCause::new("proxy.no_endpoint"))?;
-        while tried.len() < TRIES {
+        while budget.allows_another() {
             let now = self.context.clock.monotonic();
             let Some((target, endpoint)) = self.picker.pick(branch, call, tried, now, None) else {
                 break;
@@ -84,10 +84,13 @@ impl EndpointConnector {
                         is_failover: branch.is_failover(target),
                     });
                 }
-                // Do not record a failure, because the task that performed the handshake has already recorded it.
-                Err(cause) if cause.reason == WAITED => last = Some(cause),
                 Err(cause) => {
-                    self.picker.record_failure(target, &endpoint, cause.reason);
+                    // A call that only waited records no failure, because the task that performed the handshake does.
+                    if cause.reason != WAITED {
+                        self.picker.record_failure(target, &endpoint, cause.reason);
+                    }
+                    let took = self.context.clock.monotonic().saturating_sub(now);
+                    budget.record(cause.reason, took);
                     last = Some(cause);
                 }
             }
@@ -160,7 +163,13 @@ mod tests {
 
             let mut tried = Vec::new();
             let connected = connector
-                .connect_to_endpoint(&web, &outbound, None, &mut tried)
+                .connect_to_endpoint(
+                    &web,
+                    &outbound,
+                    None,
+                    &mut tried,
+                    &mut AttemptBudget::default(),
+                )
                 .await
                 .unwrap();
 

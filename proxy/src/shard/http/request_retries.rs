@@ -2,7 +2,7 @@
 //!
 //! A request is sent to another endpoint in two cases:
 //!
-//! * No application received it. Up to [`TRIES`] endpoints are tried, regardless of the route's settings.
+//! * No application received it. [`AttemptBudget`] limits these attempts, regardless of the route's settings.
 //! * It failed in a way that matches the route's retry conditions ([`RoutedRequest::retry_permit`]). This is limited by
 //!   the maximum number of retries, the retry budget and the request timeout.
 //!
@@ -28,13 +28,11 @@ use crate::http::exchange::{HttpConnection, MessageTransfer};
 use crate::http::grpc::refusal_code;
 use crate::observe::outcome::{ClientOutcome, RequestEnd, ResponseSummary};
 use crate::relay::RelayStream;
+use crate::shard::connector::attempt_budget::AttemptBudget;
 use crate::shard::context::ShardContext;
 use crate::shard::picker::EndpointPicker;
 use crate::shard::pools::tunnels::TunnelKey;
 use crate::shard::recorder::ShardRecorder;
-
-/// Maximum number of endpoints to try when the request does not reach an application.
-const TRIES: usize = 3;
 
 /// Result of a request.
 pub(super) enum RequestOutcome {
@@ -174,8 +172,8 @@ impl ProxyShard {
         flow: &mut MessageTransfer,
     ) -> RequestOutcome {
         let mut tried: Vec<EndpointKey> = Vec::new();
-        // Number of attempts that did not reach an application.
-        let mut unprocessed_attempts = 0;
+        // The attempts that did not reach an application.
+        let mut unprocessed = AttemptBudget::default();
         // Number of retries that the route has allowed so far.
         let mut retry_count = 0;
         let mut last = None;
@@ -193,15 +191,16 @@ impl ProxyShard {
             let Some((target, endpoint)) = picked else {
                 // No endpoints remain and the request never reached an application, so retry only if the route allows
                 // it.
-                let permit = match unprocessed_attempts {
-                    0 => None,
-                    _ => call.retry_permit(
+                let permit = if unprocessed.is_unused() {
+                    None
+                } else {
+                    call.retry_permit(
                         self.context.clock.monotonic(),
                         &self.recorder,
                         AttemptFailure::Connect,
                         retry_count,
                         flow.can_restart(),
-                    ),
+                    )
                 };
                 let Some(permit) = permit else {
                     return RequestOutcome::Refused(last.unwrap_or_else(|| call.no_endpoint()));
@@ -249,8 +248,9 @@ impl ProxyShard {
                     return RequestOutcome::Refused(refused);
                 }
                 AttemptOutcome::Unprocessed(refused) => {
-                    unprocessed_attempts += 1;
-                    if unprocessed_attempts < TRIES && flow.can_restart() {
+                    let took = self.context.clock.monotonic().saturating_sub(now);
+                    unprocessed.record(refused.reason, took);
+                    if unprocessed.allows_another() && flow.can_restart() {
                         last = Some(refused);
                         continue;
                     }

@@ -467,6 +467,25 @@ fn unprocessed_request_is_retried_on_another_endpoint() {
 }
 
 #[test]
+fn request_succeeds_while_most_endpoints_refuse_connections() {
+    run(async {
+        let mesh = TestMesh::new(CLUSTER);
+        let near = node(&mesh);
+        let far = node(&mesh);
+        let app = application("db").await;
+        let mut endpoints = vec![far.add_service(&mesh, "db", app, ALLOW_WEB).await];
+        for _ in 0..10 {
+            endpoints.push(unused_address().await);
+        }
+        let web = near.add_caller(&mesh, "web", "db", &endpoints).await;
+        for n in 0..12 {
+            let (status, reason, _) = http_request(web, "GET / HTTP/1.1|Host: db").await;
+            assert_eq!((status, reason.as_str()), (200, ""), "request {n}");
+        }
+    });
+}
+
+#[test]
 fn upgraded_connection_is_relayed_until_intention_denies_it() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
