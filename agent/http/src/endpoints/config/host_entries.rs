@@ -6,10 +6,11 @@ use weft_catalog::ReadTrace;
 use weft_catalog::acl::docker_host::{holds_grant, is_docker_host};
 use weft_catalog::acl::{AclAccess, AclResource};
 use weft_catalog::config_entry::{Kind, ParsedConfigEntry};
-use weft_catalog::gateway::check_host_route;
+use weft_catalog::gateway::{HostRouteRefusal, check_host_route};
 use weft_config::definition::LABELS_GATEWAY;
 use weft_proto::service_name::ServiceName;
 
+use crate::endpoints::ui::service_links::destinations;
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 
@@ -35,21 +36,30 @@ pub(super) fn owning_service(kind: Kind, name: &str) -> &str {
     }
 }
 
-/// Rejects a route that a host may not write although it owns the route's namespace.
+/// Rejects a route, or a redirect of a route's requests, that a host may not write although it owns the namespace.
 pub(super) fn check_route(call: &ApiCall, entry: &ParsedConfigEntry) -> Result<(), ApiError> {
     let authorizer = call.guard.authorizer();
-    if entry.kind != Kind::HttpRoute
-        || !is_granted(call, &entry.service_name().to_string())
+    if !is_granted(call, &entry.service_name().to_string())
         || authorizer
             .allows(AclResource::Mesh, b"", AclAccess::Write)
             .allowed
     {
         return Ok(());
     }
-    let state = call.api.deps.backend.state();
-    let trace = ReadTrace::off();
-    let stored = state.read(&trace).config_entries(Kind::HttpRoute).rows;
-    check_host_route(entry, stored, |name| is_granted(call, name)).map_err(|why| {
+    let checked = if entry.kind == Kind::HttpRoute {
+        let state = call.api.deps.backend.state();
+        let trace = ReadTrace::off();
+        let stored = state.read(&trace).config_entries(Kind::HttpRoute).rows;
+        check_host_route(entry, stored, |name| is_granted(call, name))
+    } else {
+        // A gateway follows the resolver and the splitter of a route's service, with the gateway's own identity.
+        let mut targets = destinations(&entry.body).into_iter();
+        let foreign = targets.find(|name| !name.is_empty() && !writes_service(call, name));
+        foreign.map_or(Ok(()), |name| {
+            Err(HostRouteRefusal::ForeignService(name.to_owned()))
+        })
+    };
+    checked.map_err(|why| {
         let text = format!("Permission denied: {why}. Such a route needs mesh:write");
         ApiError::new(StatusCode::FORBIDDEN, "acl.denied", text)
     })
