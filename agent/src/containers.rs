@@ -31,8 +31,8 @@ const RESPONSE_BYTES_MAX: usize = 256 << 20;
 /// Minimum delay before restarting a failed capture helper.
 const HELPER_PAUSE: Duration = Duration::from_secs(5);
 
-/// Returns a future that watches containers. If container discovery is disabled, the future only removes container
-/// registrations left by a previous run.
+/// Returns the statuses of the containers, and a future that keeps them up to date. If container discovery is disabled,
+/// the future only removes container registrations left by a previous run.
 pub(crate) fn follow(
     config: &RuntimeConfig,
     local: &LocalState,
@@ -41,9 +41,9 @@ pub(crate) fn follow(
     api: InProcessApi,
     registry: &mut Registry,
     clock: Arc<dyn Clock>,
-) -> impl Future<Output = ()> + use<> {
+) -> (ContainerStatuses, impl Future<Output = ()> + use<>) {
+    let statuses = ContainerStatuses::default();
     let watcher = config.docker.as_ref().map(|docker| {
-        let statuses = ContainerStatuses::default();
         statuses.register_metrics(registry);
         let shown = statuses.clone();
         api.attach_containers(Box::new(move || shown.to_json()));
@@ -98,17 +98,18 @@ pub(crate) fn follow(
                 .map(|folder| folder.join(NAMES_FILE)),
             senders: mesh.datagram_senders(),
             local: local.clone(),
-            statuses,
+            statuses: statuses.clone(),
             clock,
         }
     });
     let local = local.clone();
-    async move {
+    let watching = async move {
         match watcher {
             Some(watcher) => Box::pin(ContainerWatcher::run(watcher)).await,
             None => remove_registrations(&local, |_| true).await,
         }
-    }
+    };
+    (statuses, watching)
 }
 
 /// Returns a closure that starts the capture helper if the agent has the required capabilities. Like the proxies, the

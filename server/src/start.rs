@@ -415,6 +415,9 @@ fn count_acl_rows(metrics: &ServerMetrics, state: &CatalogState) {
     metrics.table_rows("acl_roles", reader.acl_roles().rows.len());
     metrics.table_rows("acl_auth_methods", reader.acl_auth_methods().rows.len());
     metrics.table_rows("acl_binding_rules", reader.acl_binding_rules().rows.len());
+    let namespaces = reader.namespaces().rows.into_iter();
+    let grants = namespaces.map(|namespace| namespace.hosts.len()).sum();
+    metrics.table_rows("namespace_grants", grants);
 }
 
 /// Opens a listening socket that is not yet registered with a runtime.

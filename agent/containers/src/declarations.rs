@@ -53,6 +53,8 @@ pub(crate) struct DeclarationWriter {
     owners: BTreeMap<String, NameOwner>,
     /// Config entries that have been written, by service key.
     written: BTreeMap<String, WantedEntries>,
+    /// Keys of the stopped services that are known not to be left in audit mode.
+    enforced: BTreeSet<String>,
     acme: Option<DockerAcmeConfig>,
     /// True if the `acme` gateway's config entries are up to date with the written routes.
     is_gateway_written: bool,
@@ -83,6 +85,7 @@ impl DeclarationWriter {
             prepared: BTreeSet::new(),
             owners: BTreeMap::new(),
             written: BTreeMap::new(),
+            enforced: BTreeSet::new(),
             acme: None,
             is_gateway_written: false,
             results,
@@ -165,6 +168,7 @@ impl DeclarationWriter {
         self.save().await;
         self.write_entries(host, &mut problems).await;
         self.write_gateway(host, &mut problems).await;
+        self.end_audits(host, &mut problems).await;
         let results = DeclarationResults {
             placements: self.placements.clone(),
             problems,
@@ -293,6 +297,46 @@ impl DeclarationWriter {
             }
         }
         self.owners = resolver.found;
+    }
+
+    /// Ends the audit mode of the stopped services of each running project that has left audit mode. A job would
+    /// otherwise stay audited until its next run.
+    async fn end_audits(
+        &mut self,
+        host: &HostDeclarations,
+        problems: &mut BTreeMap<String, Vec<String>>,
+    ) {
+        let running = host.entries.iter();
+        let running: BTreeSet<_> = running.map(|one| one.service.as_str()).collect();
+        let projects = running
+            .iter()
+            .map(|key| ServiceName::parse(key).namespace());
+        let projects = projects.filter(|project| !host.audited.contains(*project));
+        let mut enforced = BTreeSet::new();
+        for project in BTreeSet::from_iter(projects) {
+            let names = [Placement::Default, Placement::Namespace]
+                .into_iter()
+                .flat_map(|placement| self.placements.names(project, placement));
+            let services: Vec<_> = names.map(|name| ServiceName::new(project, name)).collect();
+            for service in services {
+                let is_stopped = !running.contains(&*service.key());
+                let Some(key) = self.placements.key(service).filter(|_| is_stopped) else {
+                    continue;
+                };
+                if !self.enforced.contains(&key)
+                    && let Err(why) = entries::end_unused_audit(&*self.api, &key).await
+                {
+                    let problem = format!("cannot end its audit mode: {why}");
+                    problems
+                        .entry(service.key().into_owned())
+                        .or_default()
+                        .push(problem);
+                    continue;
+                }
+                enforced.insert(key);
+            }
+        }
+        self.enforced = enforced;
     }
 
     async fn write_gateway(

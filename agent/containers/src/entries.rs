@@ -140,6 +140,19 @@ pub(crate) async fn write(
     conflict.map_or(Ok(()), Err)
 }
 
+/// Ends the audit mode that a label has enabled for the service with key `service`, unless the service has an instance
+/// on any host.
+pub(crate) async fn end_unused_audit(api: &dyn AgentHttpApi, service: &str) -> Result<(), String> {
+    let path = format!("service-intentions/{}", in_path(service));
+    let stored = read(api, &path, true).await?;
+    let mut entry = stored.clone();
+    if !set_audit_mode(&mut entry, false) || !api.projects_of(service).await?.is_empty() {
+        return Ok(());
+    }
+    let change = operation("set", without_legacy_fields(entry), &stored);
+    send(api, service, vec![change]).await
+}
+
 /// Returns the key of the gateway for a route. Prefers the project's gateway, then this agent's built-in gateway, then
 /// a gateway in `default`.
 async fn find_gateway(
@@ -283,20 +296,17 @@ fn operations(
     // Audit mode applies only to denials in the entry itself, not to the default policy, so add an explicit deny rule.
     let allowed = declared.allowed.as_deref().or(is_audited.then_some(&[]));
     let sources = changed_sources(namespace, &entry, allowed, gateway);
-    if let Some(mut sources) = sources.or_else(|| {
+    if let Some(sources) = sources.or_else(|| {
         entry["Sources"]
             .as_array()
             .filter(|_| is_mode_changed)
             .cloned()
     }) {
-        for source in sources.iter_mut().filter_map(Value::as_object_mut) {
-            // Remove the `Legacy*` fields, which only servers may write.
-            source.retain(|name, _| !name.starts_with("Legacy"));
-        }
         let verb = if sources.is_empty() { "delete" } else { "set" };
         entry["Sources"] = sources.into();
-        push(verb, entry, &stored.intentions);
+        push(verb, without_legacy_fields(entry), &stored.intentions);
     }
+
     let mut route = new("http-route", &format!("{service}-labels"));
     match (&declared.route, gateway) {
         (Some((host, path)), Some(gateway)) => {
@@ -334,6 +344,15 @@ fn operations(
         _ => {}
     }
     operations
+}
+
+/// Removes the `Legacy*` fields of an intentions entry, which only servers may write.
+fn without_legacy_fields(mut intentions: Value) -> Value {
+    let sources = intentions["Sources"].as_array_mut().into_iter().flatten();
+    for source in sources.filter_map(Value::as_object_mut) {
+        source.retain(|name, _| !name.starts_with("Legacy"));
+    }
+    intentions
 }
 
 fn has_restrictions_of_others(intentions: &Value) -> bool {

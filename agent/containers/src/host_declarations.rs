@@ -11,6 +11,8 @@ use crate::placement::Placement;
 pub(crate) struct HostDeclarations {
     /// Projects that have a labelled container, in any state.
     pub(crate) projects: BTreeSet<String>,
+    /// Projects that have a container with `weft.audit`. One-off containers count only while they run.
+    pub(crate) audited: BTreeSet<String>,
     /// Claims on service names, oldest container first.
     pub(crate) claims: Vec<NameClaim>,
     /// The services with `weft.shared`.

@@ -30,6 +30,8 @@ use crate::{registrator, shared_network};
 pub(crate) struct PlannedContainer {
     pub(crate) instances: Vec<ServiceDefinition>,
     pub(crate) requests_mesh: bool,
+    /// Key of the service that the container is meant to belong to, even if the container cannot be registered.
+    pub(crate) declared_service: String,
     /// The network namespace in which the container's rules are installed. It may belong to another container.
     pub(crate) namespace: Option<PathBuf>,
     /// Capture rules to install. If `None`, a container that requests the mesh has its traffic blocked.
@@ -65,6 +67,16 @@ impl LabelledContainer<'_> {
         let service = self.services.iter().flatten().next()?;
         (!service.is_shared && !self.project.is_empty())
             .then(|| ServiceName::new(&self.project, &service.name))
+    }
+
+    /// Returns the key of the container's service in its project. Falls back to the Compose service if the labels are
+    /// invalid.
+    fn declared_service(&self) -> String {
+        match self.services.iter().flatten().next() {
+            Some(service) if service.is_shared => service.name.clone(),
+            Some(service) => key_in(&self.project, &service.name),
+            None => key_in(&self.project, self.container.compose_label("service")),
+        }
     }
 }
 
@@ -221,6 +233,7 @@ impl InstancePlanner {
                 ..PlannedContainer::default()
             });
             planned.requests_mesh = labels::requests_mesh(&one.container.labels);
+            planned.declared_service = one.declared_service();
             planned.namespace.clone_from(&state.namespace);
             if let Some(owner) = shared_network::owner_of(one.container, containers)
                 .filter(|_| planned.requests_mesh)
@@ -279,6 +292,14 @@ impl InstancePlanner {
             let state = one.container.running.as_ref();
             let is_running = state.is_some_and(|state| check_network(labelled, state).is_ok());
             host.projects.insert(one.project.clone());
+            if labelled
+                .mesh
+                .iter()
+                .any(|(_, declared)| declared.is_audited)
+                && (state.is_some() || !one.container.is_one_off())
+            {
+                host.audited.insert(one.project.clone());
+            }
             if let Some((_, declared)) = labelled.mesh.as_ref().filter(|_| is_running) {
                 host.entries.push(ContainerEntries {
                     service: service.clone(),

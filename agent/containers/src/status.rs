@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use weft_api::agent::containers::{
     AgentContainersResponse, LabeledContainerEntry, ProjectContainerEntry,
 };
+use weft_proto::v1;
 
 use crate::container::{Container, NetworkMode, RunningContainer, published};
 use crate::instances::PlannedContainer;
@@ -22,6 +23,8 @@ const STATES: [&str; 6] = [
     "closed",
     "unprotected",
 ];
+/// Maximum number of closed containers in a report to the servers.
+const REPORTED_MAX: usize = 256;
 
 /// A running container with weft's labels.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,6 +32,8 @@ pub struct ContainerStatus {
     pub id: String,
     pub name: String,
     pub services: Vec<String>,
+    /// Key of the service that the labels declare, which may not be registered. Empty for a pod.
+    pub declared_service: String,
     /// One of `STATES`.
     pub state: &'static str,
     pub problems: Vec<String>,
@@ -102,6 +107,25 @@ impl ContainerStatuses {
             projects: Some(self.projects.lock().clone()),
         };
         json!(response)
+    }
+
+    /// Returns the containers that are closed because of a problem, up to a limit.
+    #[must_use]
+    pub fn closed(&self) -> Vec<v1::ClosedContainer> {
+        let (containers, _) = &*self.last.lock();
+        let closed = containers.iter().filter(|one| one.state == "closed");
+        let closed = closed.filter_map(|one| {
+            Some(v1::ClosedContainer {
+                name: one.name.clone(),
+                service: one
+                    .services
+                    .first()
+                    .unwrap_or(&one.declared_service)
+                    .clone(),
+                problem: one.problems.first()?.clone(),
+            })
+        });
+        closed.take(REPORTED_MAX).collect()
     }
 
     pub(crate) fn set_projects(&self, containers: Vec<ProjectContainerEntry>) {

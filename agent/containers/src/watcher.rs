@@ -602,6 +602,7 @@ impl ContainerWatcher {
                 .iter()
                 .map(|definition| definition.service.name.clone())
                 .collect(),
+            declared_service: planned.declared_service.clone(),
             state,
             problems,
         })

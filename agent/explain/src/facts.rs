@@ -8,10 +8,11 @@ use std::sync::Arc;
 
 use weft_catalog::StateReader;
 use weft_catalog::intention::DefaultPolicy;
-use weft_cluster::CatalogChange;
+use weft_cluster::{CatalogChange, sidecar_node};
 use weft_proto::ids::UnixMillis;
 use weft_proto::v1;
 
+use crate::remedy::on_node;
 use crate::similar;
 
 /// Maximum age of a current report. Agents report every five seconds, so an older report means that the agent has lost
@@ -98,6 +99,17 @@ impl<'a> ClusterFacts<'a> {
             node.into()
         } else {
             "a hidden node".into()
+        }
+    }
+
+    /// Returns a remedy that runs `command` on the agent of `node`. An agentless sidecar has neither an API nor a
+    /// service unit, so its remedy refers to its log.
+    pub(crate) fn at_agent(&self, command: &str, node: &str) -> String {
+        let found = self.reader.node(node).rows;
+        if found.is_some_and(|node| sidecar_node::is_sidecar(node)) {
+            format!("read the log of the sidecar {node}, which names the cause")
+        } else {
+            on_node(command, node)
         }
     }
 

@@ -8,10 +8,10 @@ use weft_proto::v1;
 
 use crate::explanation::{ExplainStep, Explanation};
 use crate::facts::ClusterFacts;
-use crate::history;
 use crate::instance_fault::{self, short_output};
 use crate::presence::ServicePresence;
 use crate::step_kind::{DNS, INSTANCE, MESH, TARGET};
+use crate::{closed_container, history};
 
 /// Maximum number of instances to describe. Unhealthy instances are listed first.
 const INSTANCES_MAX: usize = 64;
@@ -52,6 +52,9 @@ pub fn explain_health(cluster: &ClusterFacts<'_>, service: &str) -> Explanation 
 }
 
 fn unknown(cluster: &ClusterFacts<'_>, name: &str) -> ExplainStep {
+    if let Some(step) = closed_container::step(cluster, TARGET, name) {
+        return step;
+    }
     if let Some(step) = history::deregistered(cluster, TARGET, name) {
         return step.because("call.unknown_service");
     }

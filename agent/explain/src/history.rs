@@ -55,6 +55,19 @@ fn changes_of<'a>(
     changes.filter(move |change| !change.is_node_check && change.name.eq_ignore_ascii_case(service))
 }
 
+/// Returns `true` if an instance or check of `service` on `node` has changed so recently that the counted traffic may
+/// predate the change.
+pub(crate) fn has_just_changed(
+    cluster: &ClusterFacts<'_>,
+    service: &ServicePresence<'_>,
+    node: &str,
+) -> bool {
+    changes_of(cluster, &service.name).any(|change| {
+        change.node.eq_ignore_ascii_case(node)
+            && change.at_millis + SAME_EVENT_MILLIS >= cluster.now.get()
+    })
+}
+
 /// Returns a failed step for a service that lost its last instance, or `None` if no deregistration is recorded.
 pub(crate) fn deregistered(
     cluster: &ClusterFacts<'_>,

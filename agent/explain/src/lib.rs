@@ -7,6 +7,7 @@
 mod anomalies;
 mod call;
 mod called_port;
+mod closed_container;
 mod dns;
 mod dns_probe;
 mod dns_subject;

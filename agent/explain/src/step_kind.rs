@@ -33,6 +33,8 @@ pub(crate) const CERTIFICATE: StepKind = StepKind::new("certificate", "Certifica
 pub(crate) const PROXIES: StepKind = StepKind::new("proxies", "Proxies");
 /// Step that checks for instances that are healthy enough to receive calls.
 pub(crate) const INSTANCES: StepKind = StepKind::new("instances", "Instances");
+/// Step that checks whether a Compose service name reaches an instance from each of the caller's hosts.
+pub(crate) const SCOPE: StepKind = StepKind::new("scope", "Scope");
 /// Step that checks network connectivity between the proxies.
 pub(crate) const CONNECTION: StepKind = StepKind::new("connection", "Connection");
 /// Step that checks whether intentions allow the call.

@@ -483,6 +483,7 @@ impl PodWatcher {
             id: uid.to_owned(),
             name: pod.name.clone(),
             services,
+            declared_service: String::new(),
             state,
             problems: problem.map(str::to_owned).into_iter().collect(),
         })

@@ -160,8 +160,8 @@ impl RunningAgent {
         crate::socket_owner::apply(&base.config)?;
         ports::metrics::start(&base.config.network.metrics, http.in_process(), &base.stop).await?;
         parts.role.attach_api(http.in_process());
-        start_reporter(&base, &parts, &mesh, http.in_process());
-        start_workload_discovery(&base, &parts, &mesh, pods, http.in_process());
+        let containers = start_workload_discovery(&base, &parts, &mesh, pods, http.in_process());
+        start_reporter(&base, &parts, &mesh, containers, http.in_process());
         let viewing = start_role_tasks(&base, &parts, primary);
         let watches =
             WatchManager::new(http.in_process(), parts.access.clone(), watch_metrics, seed);

@@ -16,11 +16,10 @@ use weft_catalog::acl::AclDefaults;
 use weft_catalog::intention::DefaultPolicy;
 use weft_client::views::{CatalogViews, ViewsConfig};
 use weft_config::definition::{RegistrationSource, ServiceDefinition};
+use weft_config::runtime::DnsConfig;
 use weft_config::{AclDownPolicy, AclTokensConfig};
-use weft_dns::{
-    DnsDeps, DnsMetrics, DnsOptions, DnsServer, HostnameLookup, RecursorOptions, SoaTimers,
-    TtlRules,
-};
+use weft_containers::ContainerStatuses;
+use weft_dns::{DnsDeps, DnsMetrics, DnsOptions, DnsServer, HostnameLookup};
 use weft_identity::Secret;
 use weft_local::{LocalConfig, LocalState, LocalStateTasks, RegisterOptions};
 use weft_mesh::leaf_certificates::{LeafCertificates, LeafDeps};
@@ -35,6 +34,7 @@ use crate::diagnosis::observation_reporter::{ObservationReporter, ReporterMetric
 use crate::diagnosis::probes::NodeProber;
 use crate::hostnames::DnsHostnameResolver;
 use crate::role::client_role::{ClientBackend, ClientObservations, ViewStreams};
+use crate::settings::dns::response_options;
 use crate::settings::local::registration_tokens;
 
 const ALT_DOMAIN: &str = "weft";
@@ -42,6 +42,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum time to wait for the catalog during a drain. Callers cannot learn of the drain while the servers are down.
 const DRAIN_SYNC_TIMEOUT: Duration = Duration::from_secs(3);
 const DRAIN_REASON: &str = "the sidecar is stopping";
+const DENIAL_MESSAGE: &str = "the sidecar's token may not read an upstream or a DNS name; for a service in another \
+    namespace, add the templated policy builtin/namespace-read for that namespace to the token or to its binding rule";
 
 /// The values that the components of a sidecar are built from.
 pub(super) struct SidecarBase<'a> {
@@ -224,6 +226,7 @@ impl SidecarBase<'_> {
             node_name: self.node.name.clone(),
             datacenter: self.node.datacenter.clone(),
             seed: self.seed,
+            denial_message: Some(DENIAL_MESSAGE),
             ..ViewsConfig::default()
         };
         Arc::new(ClientBackend {
@@ -286,28 +289,14 @@ impl SidecarBase<'_> {
 
     /// Returns the default DNS settings of an agent.
     fn dns_options(&self) -> DnsOptions {
+        let dns = DnsConfig {
+            recursors: self.settings.recursors.clone(),
+            ..DnsConfig::default()
+        };
+        let domain = &self.settings.domain;
         DnsOptions {
-            domain: self.settings.domain.clone(),
-            alt_domain: (self.settings.domain != ALT_DOMAIN).then(|| ALT_DOMAIN.to_owned()),
-            datacenter: self.node.datacenter.clone(),
-            node: self.node.name.clone(),
-            node_ttl: Duration::ZERO,
-            service_ttl: TtlRules::default(),
-            only_passing: false,
-            udp_answer_limit: 3,
-            a_record_limit: 0,
-            enable_truncate: false,
-            disable_compression: false,
-            node_meta_txt: true,
-            recursors: RecursorOptions {
-                addresses: self.settings.recursors.clone(),
-                timeout: Duration::from_secs(2),
-                ..RecursorOptions::default()
-            },
-            soa: SoaTimers::default(),
-            max_stale: Duration::MAX,
-            translate_wan_addrs: false,
-            uses_wan_addresses: false,
+            alt_domain: (domain != ALT_DOMAIN).then(|| ALT_DOMAIN.to_owned()),
+            ..response_options(&dns, domain, &self.node.datacenter, &self.node.name)
         }
     }
 
@@ -367,6 +356,7 @@ impl SidecarBase<'_> {
             sink: Arc::new(sink),
             mesh: mesh.clone(),
             facts: None,
+            containers: ContainerStatuses::default(),
             prober: NodeProber {
                 mesh: mesh.clone(),
                 access: access.clone(),

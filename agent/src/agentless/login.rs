@@ -52,6 +52,18 @@ pub(super) async fn obtain_token(
     })
 }
 
+/// Checks that the credential's file, if any, can be read.
+pub(super) fn check_file(credential: &SidecarCredential) -> Result<(), RequestFailure> {
+    match credential {
+        SidecarCredential::TokenFile(path) => read("TOKEN_FILE", path).map(drop),
+        SidecarCredential::Login {
+            bearer: BearerSource::File(path),
+            ..
+        } => read("BEARER_TOKEN_FILE", path).map(drop),
+        _ => Ok(()),
+    }
+}
+
 async fn bearer_token(
     source: &BearerSource,
     cloud: &DiscoveryContext,

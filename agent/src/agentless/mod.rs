@@ -65,6 +65,8 @@ pub fn run(
     environment: impl IntoIterator<Item = (OsString, OsString)>,
 ) -> Result<(), SidecarError> {
     let settings = SidecarSettings::read(environment).map_err(SidecarError::Settings)?;
+    login::check_file(&settings.credential)
+        .map_err(|problem| SidecarError::Settings(vec![problem.to_string()]))?;
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
     crate::logging::start(&settings.log, clock.clone())?;
     // One thread suffices, because the proxy carries the traffic on a thread of its own.

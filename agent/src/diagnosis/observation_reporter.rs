@@ -13,6 +13,7 @@ use prometheus_client::registry::Registry;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use weft_cluster::{ObservationDemands, ObservationSink};
+use weft_containers::ContainerStatuses;
 use weft_diagnostics::FactSource;
 use weft_mesh::{NodeMesh, ReportPosition, ServerClock};
 use weft_proto::clock::Clock;
@@ -65,6 +66,7 @@ pub(crate) struct ObservationReporter {
     /// Source of the facts that the diagnostics evaluate. An agentless sidecar has no such source, and reports no
     /// findings.
     pub(crate) facts: Option<Arc<dyn FactSource>>,
+    pub(crate) containers: ContainerStatuses,
     pub(crate) prober: NodeProber,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) metrics: ReporterMetrics,
@@ -167,6 +169,7 @@ impl ObservationReporter {
             are_findings_pending: found.is_none(),
             findings: found.unwrap_or_default(),
             probes,
+            closed_containers: self.containers.closed(),
             ..report
         };
         // Detect clock skew here, because gossip would need a full round of probes to detect it.
@@ -387,6 +390,7 @@ mod tests {
             sink: sink.clone(),
             mesh: NodeMesh::new(),
             facts: Some(Arc::new(NoFacts)),
+            containers: ContainerStatuses::default(),
             prober: NodeProber {
                 mesh: NodeMesh::new(),
                 access: weft_acl::AccessControl::disabled(),

@@ -18,14 +18,28 @@ pub(crate) fn dns_listen(config: &RuntimeConfig, sockets: &mut ActivatedSockets)
 }
 
 pub(crate) fn dns_options(config: &RuntimeConfig) -> DnsOptions {
-    let dns = &config.dns;
+    let domain = config.domain.trim_matches('.').to_ascii_lowercase();
+    DnsOptions {
+        alt_domain: config.alt_domain.clone(),
+        translate_wan_addrs: config.translate_wan_addrs,
+        ..response_options(&config.dns, &domain, &config.datacenter, &config.node.name)
+    }
+}
+
+/// Returns the options for `dns`, without an alternative domain or WAN addresses.
+pub(crate) fn response_options(
+    dns: &runtime::DnsConfig,
+    domain: &str,
+    datacenter: &str,
+    node: &str,
+) -> DnsOptions {
     let seconds = |n: u32| i32::try_from(n).unwrap_or(i32::MAX);
     DnsOptions {
-        domain: config.domain.trim_matches('.').to_ascii_lowercase(),
-        alt_domain: config.alt_domain.clone(),
-        datacenter: config.datacenter.clone(),
-        node: config.node.name.clone(),
-        translate_wan_addrs: config.translate_wan_addrs,
+        domain: domain.to_owned(),
+        alt_domain: None,
+        datacenter: datacenter.to_owned(),
+        node: node.to_owned(),
+        translate_wan_addrs: false,
         uses_wan_addresses: false,
         node_ttl: dns.node_ttl,
         service_ttl: TtlRules::new(dns.service_ttl.clone()),

@@ -18,5 +18,6 @@ pub(crate) fn views_config(config: &RuntimeConfig, cluster_id: &str, seed: u64) 
         missing_idle_ttl: config.views.missing_idle_ttl,
         first_wait: config.views.first_wait,
         seed,
+        denial_message: None,
     }
 }

@@ -83,6 +83,11 @@ fn requested_parts(node: &SelectedNode, query: &v1::ObserveRequest) -> v1::NodeR
     }
     let report = &node.report;
     let tapped = node.tapped.iter();
+    // A service's UDP traffic appears only in these rows, because datagrams are not counted in the time steps.
+    let service = query.traffic.as_ref().map_or("", |query| &query.service);
+    let calls = report.calls.iter().filter(|row| {
+        query.calls || (row.requests == 0 && row.source.eq_ignore_ascii_case(service))
+    });
     v1::NodeReport {
         node_name: report.node_name.clone(),
         version: report.version.clone(),
@@ -90,9 +95,10 @@ fn requested_parts(node: &SelectedNode, query: &v1::ObserveRequest) -> v1::NodeR
         traffic_since_millis: report.traffic_since_millis,
         settled_index: report.settled_index,
         proxies: part(query.proxies, &report.proxies),
+        closed_containers: part(query.proxies, &report.closed_containers),
         refusals: part(query.refusals, &report.refusals),
         findings: part(query.findings, &report.findings),
-        calls: part(query.calls, &report.calls),
+        calls: calls.cloned().collect(),
         outside_calls: part(query.calls, &report.outside_calls),
         tapped: tapped
             .map(|request| v1::ObservedRequest::clone(request))

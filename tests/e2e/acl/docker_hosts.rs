@@ -74,6 +74,11 @@ fn host_writes_own_namespaces_and_those_granted_by_operator() {
         &["namespace", "update", "-name=shop", "-description=Sells"],
     );
     assert!(updated.contains("Hosts: host-11, host-12"), "{updated}");
+    w.until("the metric to count both grants", || {
+        let metrics = w.at(1).get("/v1/agent/metrics?format=prometheus").ok()?;
+        let row = r#"weft_catalog_rows{table="namespace_grants"} 2"#;
+        metrics.text().contains(row).then_some(())
+    });
     run(&w, &["namespace", "revoke", "-node=host-12", "shop"]);
     assert_eq!(write_intention(&second, "shop"), 403);
     let unknown = output_text(&w.cli(1, &["namespace", "grant", "-node=typo", "shop"]));
@@ -98,6 +103,11 @@ fn host_writes_only_routes_that_leave_other_hosts_alone() {
     assert_eq!(write_route(&second, "blog", "shop.example", "blog"), 403);
     assert_eq!(write_route(&second, "blog", "blog.example", "shop"), 403);
     assert_eq!(write_route(&second, "blog", "blog.example", "blog"), 200);
+    for (namespace, status) in [("shop", 403), ("blog", 200)] {
+        let redirect = json!({"Service": "admin", "Namespace": namespace});
+        let resolver = json!({"Kind": "service-resolver", "Name": "web", "Namespace": "blog", "Redirect": redirect});
+        assert_eq!(put(&second, "/v1/config", &resolver), status, "{namespace}");
+    }
     let listed = second.try_json("/v1/config/http-route?ns=*").unwrap();
     assert_eq!(listed.as_array().unwrap().len(), 1, "{listed}");
 

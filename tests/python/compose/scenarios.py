@@ -183,6 +183,10 @@ def written_labels(host, report):
         udp = run("docker", "exec", "mail-smtp-1", "stub", "call", "udp", "resolver", "5353", check=False)
         return responder(labelled, udp)
 
+    def audited():
+        entries = host.api.get("/config/service-intentions?ns=*")
+        return [entry["Name"] for entry in entries if "weft-mode" in (entry.get("Meta") or {})]
+
     labels = host.folder / "written.yml"
     project = ComposeProject(HERE / "written_labels.yml", name="mail")
     labelled = ComposeProject(HERE / "written_labels.yml", labels, name="mail")
@@ -193,12 +197,16 @@ def written_labels(host, report):
         until(lambda: sum(one["Project"] == "mail" for one in host.api.get("/agent/containers")["Projects"]), 3)
         write_labels()
         report.check("a datagram in audit mode", last_result(results, "mail-resolver-1"), "mail-resolver-1")
+        labelled.compose("run", "--rm", "cli", "stub", "call", "tcp", "db", "5432")
         write_labels()
         until(lambda: [one for one in host.statuses().values() if one["Problems"]], [])
         report.check(
             "the labels allow the sender", labelled.containers()["mail-resolver-1"].labels["weft.allow"], "smtp"
         )
         report.check("a datagram with the final labels", last_result(results, "mail-resolver-1"), "mail-resolver-1")
+        report.check("no service stays in audit mode", last_result(audited, []), [])
+        summary = host.api.get("/agent/explain/call?source=smtp&destination=resolver")["Summary"]
+        report.check("explain knows the sender", summary.partition(": ")[2].split(",")[0], "smtp has sent UDP datagrams to resolver")
         job = labelled.compose("run", "--rm", "cli", "stub", "call", "tcp", "db", "5432", check=False)
         report.check("a job in a profile calls its dependency", responder(labelled, job), "mail-db-1")
         labelled.start("admin")

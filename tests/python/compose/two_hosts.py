@@ -93,6 +93,12 @@ def while_stopped(host, project, service, has_weft):
     return results
 
 
+def explanation(host):
+    """Returns the verdict and the cause of `weft explain web db`."""
+    found = host.api.get("/agent/explain/call?source=shop/web&destination=shop/db")
+    return found["Verdict"], found["Cause"]
+
+
 def scope_findings():
     report = run(*WEFT_COMPOSE, "exec", "-T", "agent", "/weft", "check", check=False)
     return "the project shop runs on 2 hosts" in report
@@ -117,6 +123,11 @@ def compare_with_weft(host, report, project, plain):
         while_stopped(host, project, "db", True),
         plain | {"mesh name": "second"},
     )
+    project.compose("stop", "db")
+    until(lambda: list(scopes(host, "db")), ["second"])
+    report.check("explain reports the host without an instance", explanation(host), ("degraded", "scope"))
+    project.start("db")
+    project.wait_ready(host)
     report.check("the scope failover leaves the host", while_stopped(host, project, "cache", True), leaves_host)
     report.check("the scope cluster balances calls", {responder("api") for _ in range(24)}, set(ADDRESSES))
 

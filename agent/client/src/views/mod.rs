@@ -81,6 +81,8 @@ pub struct ViewsConfig {
     pub first_wait: Duration,
     /// Seed of the random number generator for jitter.
     pub seed: u64,
+    /// Message that is logged if the token may not read a view. If `None`, the message refers to the agent token.
+    pub denial_message: Option<&'static str>,
 }
 
 impl Default for ViewsConfig {
@@ -95,6 +97,7 @@ impl Default for ViewsConfig {
             idle_ttl: Duration::from_hours(72),
             missing_idle_ttl: Duration::from_mins(10),
             first_wait: Duration::from_secs(3),
+            denial_message: None,
             seed: 0,
         }
     }

@@ -592,6 +592,12 @@ impl<'a> ViewSession<'a> {
         self.inner.metrics.refused.inc();
         self.outgoing.push_back(Request::Leave(refused.id));
         if refused.reason == DENIED
+            && let Some(message) = self.inner.config.denial_message
+            && !std::mem::replace(&mut self.is_denial_logged, true)
+        {
+            tracing::warn!(reason = DENIED, topic = ?subscription.view.topic, error = %refused.message, "{message}");
+        }
+        if refused.reason == DENIED
             && refused.message == "ACL not found"
             && !std::mem::replace(&mut self.is_denial_logged, true)
         {

@@ -52,6 +52,19 @@ pub struct MachineFacts {
     pub unsupported_features: &'static [PlatformFeature],
 }
 
+impl Default for super::runtime::DnsConfig {
+    /// Returns the settings of an agent without a `dns_config` block.
+    fn default() -> Self {
+        let mut builder = ConfigBuilder {
+            merged: &MergedConfig::default(),
+            machine: &MachineFacts::default(),
+            problems: Vec::new(),
+            dev: false,
+        };
+        builder.dns(&super::raw::RawDns::default(), &[], &[])
+    }
+}
+
 /// Builds the configuration, or returns every problem: errors first, then warnings.
 pub(super) fn build(
     merged: &mut MergedConfig,

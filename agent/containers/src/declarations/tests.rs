@@ -542,3 +542,34 @@ async fn audit_label_toggles_audit_mode_without_overriding_operator() {
     host.run(&["live/db weft.allow=web"]).await;
     assert!(is_audited(&host));
 }
+
+#[tokio::test]
+async fn finished_job_leaves_audit_mode_with_its_project() {
+    for mirrors_projects in [true, false] {
+        let job = if mirrors_projects { "shop/job" } else { "job" };
+        let mut host = TestHost::new(mirrors_projects);
+        let is_audited = |host: &TestHost| {
+            host.entry(&format!("service-intentions/{job}"))["Meta"]["weft-mode"] == "audit"
+        };
+        host.run(&["shop/db weft.audit=true", "shop/job weft.audit=true"])
+            .await;
+        host.run(&["shop/db weft.audit=true"]).await;
+        assert!(is_audited(&host), "the project is still audited");
+        host.run(&["shop/db", "-shop/job weft.audit=true"]).await;
+        assert!(is_audited(&host), "the job's container may be restarted");
+        host.run(&["shop/db"]).await;
+        assert!(!is_audited(&host));
+        let intentions = host.entry(&format!("service-intentions/{job}"));
+        assert_eq!(intentions["Sources"][0]["Action"], "deny");
+    }
+}
+
+#[tokio::test]
+async fn audit_mode_continues_for_an_instance_on_another_host() {
+    let mut host = TestHost::new(true);
+    host.run(&["shop/db", "shop/job weft.audit=true"]).await;
+    host.elsewhere("shop/job", Some("shop"));
+    host.run(&["shop/db"]).await;
+    let intentions = host.entry("service-intentions/shop/job");
+    assert_eq!(intentions["Meta"]["weft-mode"], "audit");
+}

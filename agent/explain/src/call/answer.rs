@@ -28,6 +28,21 @@ pub(super) fn connection(case: &CallCase<'_>) -> ExplainStep {
     }
 }
 
+/// Describes the traffic if the caller has sent only datagrams, which the destination's proxy records without counting.
+pub(super) fn only_datagrams(case: &CallCase<'_>) -> Option<String> {
+    let caller = &case.caller.name;
+    let destination = &case.destination.name;
+    let reports = case.facts.cluster.observations.reports.iter();
+    let has_datagrams = reports.flat_map(|report| &report.calls).any(|row| {
+        row.requests == 0
+            && row.source.eq_ignore_ascii_case(caller)
+            && row.destination.eq_ignore_ascii_case(destination)
+    });
+    (has_datagrams && case.traffic.requests == 0 && case.traffic.failure.is_none()).then(|| {
+        format!("{caller} has sent UDP datagrams to {destination}, but weft does not observe the replies")
+    })
+}
+
 /// Returns the reason why a step cannot be confirmed. Denied and outdated calls count as recent calls.
 fn no_success(case: &CallCase<'_>) -> &'static str {
     let traffic = &case.traffic;
@@ -38,7 +53,10 @@ fn no_success(case: &CallCase<'_>) -> &'static str {
     {
         "no call has succeeded recently"
     } else {
-        "there was no call in the last minute"
+        match only_datagrams(case) {
+            Some(_) => "there was no TCP connection in the last minute",
+            None => "there was no call in the last minute",
+        }
     }
 }
 
@@ -217,6 +235,9 @@ pub(super) fn answers(case: &CallCase<'_>) -> ExplainStep {
     }
     if traffic.is_outdated && traffic.failures == 0 {
         return ANSWER.skipped("earlier calls have succeeded, but the intention now denies them");
+    }
+    if let Some(text) = only_datagrams(case) {
+        return ANSWER.unknown(text);
     }
     if traffic.requests == 0 {
         let mut instances = case.destination.instances.iter();

@@ -321,7 +321,7 @@ fn no_endpoint(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> Option<Exp
         INSTANCES
             .failed(text)
             .because("proxy.endpoints_unknown")
-            .with_remedy(on_node("weft check -only=views -only=servers", &node))
+            .with_remedy(cluster.at_agent("weft check -only=views -only=servers", &node))
     })
 }
 
@@ -479,7 +479,7 @@ fn not_reachable(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> ExplainS
         return PROXIES
             .failed(text)
             .because(&*request.reason)
-            .with_remedy(on_node("systemctl restart weft-proxy", &node));
+            .with_remedy(cluster.at_agent("systemctl restart weft-proxy", &node));
     }
     let (address, port) = match request.upstream.rsplit_once(':') {
         Some((_, port)) => (request.upstream.as_str(), port),
@@ -599,7 +599,8 @@ fn limit_reached(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> ExplainS
 fn certificate_refused(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> ExplainStep {
     let request = failure.request;
     let reason = request.reason.as_str();
-    let node = case.facts.cluster.node_name(failure.node);
+    let cluster = &case.facts.cluster;
+    let node = cluster.node_name(failure.node);
     let is_of_time = matches!(
         reason,
         "identity.expired" | "identity.not_yet_valid" | "tls.refused_by_peer" | "proxy.identity"
@@ -617,19 +618,20 @@ fn certificate_refused(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> Ex
         ),
         "identity.expired" => (
             "has expired",
-            on_node("weft check -only=ca -only=servers", &node),
+            cluster.at_agent("weft check -only=ca -only=servers", &node),
         ),
         "identity.issuer.unknown" | "identity.signature" => (
             "was issued by a root certificate that the proxy does not know yet",
-            on_node("weft check -only=views -only=servers", &node),
+            cluster.at_agent("weft check -only=views -only=servers", &node),
         ),
         "identity.not_issued_before" => (
             "was revoked, and the new certificate has not arrived yet",
-            on_node("weft ca status", &node),
+            cluster.at_agent("weft ca status", &node),
         ),
-        "identity.trust_domain.foreign" => {
-            ("belongs to another cluster", on_node("weft members", &node))
-        }
+        "identity.trust_domain.foreign" => (
+            "belongs to another cluster",
+            cluster.at_agent("weft members", &node),
+        ),
         "tls.not_tls" => (
             "is missing, because one side uses plain text",
             format!(

@@ -118,7 +118,7 @@ fn intentions_unknown(case: &CallCase<'_>, service: &str) -> Option<ExplainStep>
     let step = INTENTION
         .failed(text)
         .because("intention.unknown")
-        .with_remedy(on_node("weft check -only=servers -only=views", &node));
+        .with_remedy(cluster.at_agent("weft check -only=servers -only=views", &node));
     Some(step.partly(is_partial))
 }
 
@@ -519,7 +519,7 @@ pub(super) fn observed_denial(
             "the proxy of {service} on {node} still denies the call, because it uses older intentions"
         );
         let step = INTENTION.failed(text).because("call.proxy_behind");
-        return Some(step.with_remedy(on_node("systemctl restart weft-proxy", &node)));
+        return Some(step.with_remedy(cluster.at_agent("systemctl restart weft-proxy", &node)));
     }
     let is_other_default =
         request.reason == "intention.default_deny" && decision.reason == "intention.default_allow";

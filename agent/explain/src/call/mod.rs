@@ -21,6 +21,7 @@ mod proxies;
 mod registration;
 mod rewrite;
 mod routing;
+mod scope;
 mod terminating;
 mod upstream;
 mod wrong_protocol;
@@ -36,7 +37,7 @@ use crate::explanation::{ExplainStep, Explanation, StepVerdict};
 use crate::facts::ClusterFacts;
 use crate::observed::{CalledPair, ObservedFailure, ObservedTraffic};
 use crate::presence::ServicePresence;
-use crate::step_kind::{ANSWER, CALLER, ROUTE, UPSTREAM};
+use crate::step_kind::{ANSWER, CALLER, CONNECTION, ROUTE, UPSTREAM};
 
 pub use other_cluster::upstream_name;
 pub use placeholder::is_placeholder;
@@ -123,6 +124,10 @@ pub fn explain_call(facts: &CallFacts<'_>) -> Explanation {
     // Insert the gateway route only now, because successful requests to other hosts and paths do not prove that this
     // route works.
     insert_gateway_route(&case, &mut steps);
+    // Likewise, a probe that reaches another host does not prove that the short name works.
+    let at = steps.iter().position(|step| step.kind == CONNECTION.id);
+    let at = at.unwrap_or(steps.len());
+    steps.splice(at..at, scope::step(&case));
     steps.splice(..0, hidden_cause::exhausted_proxy(&case));
     comparison::add_steps(&case, &mut steps);
     let idle_caller = steps
@@ -144,6 +149,9 @@ pub fn explain_call(facts: &CallFacts<'_>) -> Explanation {
     let unconfirmed_summary = || {
         if let Some(text) = idle_caller {
             return text;
+        }
+        if let Some(text) = answer::only_datagrams(&case) {
+            return format!("{}: {text}", probe::UNCONFIRMED);
         }
         if facts.port.is_some() && silent.is_none() && case.traffic.requests == 0 {
             return format!(

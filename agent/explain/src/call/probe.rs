@@ -106,7 +106,7 @@ pub(super) fn probe_fault(
             ))
             .with_remedy(node.map_or_else(
                 || format!("check the mesh gateway at {address}, and its connection to {service}"),
-                |node| on_node("systemctl restart weft-proxy", node),
+                |node| cluster.at_agent("systemctl restart weft-proxy", node),
             )),
         "probe.application_silent" => APPLICATION
             .failed(format!(

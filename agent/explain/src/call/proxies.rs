@@ -106,10 +106,10 @@ fn certificate(
             return CERTIFICATE
                 .failed(format!("{place} is starting: {}", warming.detail))
                 .because("proxy.warming")
-                .with_remedy(on_node("weft check -only=views -only=servers", &node));
+                .with_remedy(cluster.at_agent("weft check -only=views -only=servers", &node));
         }
         let detail = &problem.detail;
-        let remedy = certificate_remedy(&observed.service, detail, &node);
+        let remedy = certificate_remedy(cluster, &observed.service, detail, &node);
         return CERTIFICATE
             .failed(format!("{place} has no usable certificate: {detail}"))
             .because(&*problem.reason)
@@ -120,7 +120,7 @@ fn certificate(
         return CERTIFICATE
             .failed(format!("{place} has no certificate yet"))
             .because("proxy.leaf_unknown")
-            .with_remedy(on_node("weft ca status", &node));
+            .with_remedy(cluster.at_agent("weft ca status", &node));
     }
     let late = cluster.now_seconds() - expires;
     if late > 0 {
@@ -131,13 +131,18 @@ fn certificate(
         return CERTIFICATE
             .failed(text)
             .because("identity.expired")
-            .with_remedy(on_node("weft check -only=ca -only=servers", &node));
+            .with_remedy(cluster.at_agent("weft check -only=ca -only=servers", &node));
     }
     CERTIFICATE.ok(format!("{place} has a valid certificate"))
 }
 
 /// Returns the remedy for a certificate problem on `node`, chosen by the problem's detail message.
-fn certificate_remedy(service: &str, detail: &str, node: &str) -> String {
+fn certificate_remedy(
+    cluster: &ClusterFacts<'_>,
+    service: &str,
+    detail: &str,
+    node: &str,
+) -> String {
     let detail = detail.to_ascii_lowercase();
     if detail.contains("permission denied") || detail.contains("acl") {
         ShellCommand::new("weft acl token create")
@@ -147,7 +152,7 @@ fn certificate_remedy(service: &str, detail: &str, node: &str) -> String {
     } else if detail.contains("clock") {
         on_node("timedatectl set-ntp true", node)
     } else {
-        on_node("weft check -only=servers -only=ca", node)
+        cluster.at_agent("weft check -only=servers -only=ca", node)
     }
 }
 
@@ -267,7 +272,7 @@ fn one_proxy(
         return PROXIES
             .warning(text)
             .because("call.proxy_behind")
-            .with_remedy(on_node("systemctl restart weft-proxy", &node));
+            .with_remedy(cluster.at_agent("systemctl restart weft-proxy", &node));
     }
     PROXIES.ok(format!(
         "the proxies run with the newest configuration (weft {})",
@@ -347,8 +352,10 @@ fn problem(
         problem.severity == CRITICAL && is_of_call && !CERTIFICATE_PROBLEMS.contains(&reason)
     })?;
     let remedy = match found.reason.as_str() {
-        "proxy.process" | "proxy.start" => on_node("systemctl restart weft-proxy", &node),
-        "proxy.endpoints_unknown" => on_node("weft check -only=views -only=servers", &node),
+        "proxy.process" | "proxy.start" => cluster.at_agent("systemctl restart weft-proxy", &node),
+        "proxy.endpoints_unknown" => {
+            cluster.at_agent("weft check -only=views -only=servers", &node)
+        }
         "proxy.local_service_port" => {
             let name = &observed.service;
             format!("set the port of {name}, and register it again")

@@ -9,11 +9,10 @@ use weft_catalog::mesh::registration::ProxyRegistration;
 use super::{CallCase, terminating};
 use crate::explanation::{ExplainStep, StepVerdict};
 use crate::facts::ClusterFacts;
-use crate::history;
 use crate::presence::ServicePresence;
 use crate::remedy::with_two_services;
-use crate::similar;
 use crate::step_kind::{CALLER, DESTINATION, SERVERS, StepKind};
+use crate::{closed_container, history, similar};
 
 /// Maximum number of nodes searched for a misnamed proxy.
 const NODES_MAX: usize = 16;
@@ -47,6 +46,9 @@ fn idle_caller(case: &CallCase<'_>) -> Option<ExplainStep> {
     // A missing gateway does not count as idle, because its clients still send requests.
     if !case.caller.is_absent() || weft_mesh::GatewayRoutes::read(cluster.reader, name).is_some() {
         return None;
+    }
+    if let Some(step) = closed_container::step(cluster, CALLER, name) {
+        return Some(step);
     }
     if let Some(step) = history::deregistered(cluster, CALLER, name) {
         return Some(ExplainStep {
@@ -157,6 +159,9 @@ fn registered(case: &CallCase<'_>, kind: StepKind, service: &ServicePresence<'_>
 
 fn unknown_service(case: &CallCase<'_>, kind: StepKind, name: &str) -> ExplainStep {
     let cluster = &case.facts.cluster;
+    if let Some(step) = closed_container::step(cluster, kind, name) {
+        return step;
+    }
     if let Some(step) = history::deregistered(cluster, kind, name) {
         return step.because("call.unknown_service");
     }

@@ -1,6 +1,7 @@
 //! Tests that inject common mesh faults and verify that the explanation reports the correct cause.
 
 mod calls;
+mod containers;
 mod gateways;
 mod history;
 mod locks;

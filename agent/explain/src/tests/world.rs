@@ -20,6 +20,8 @@ pub(super) struct TestWorld {
     services: Vec<(&'static str, v1::Service)>,
     checks: Vec<v1::Check>,
     entries: Vec<Value>,
+    /// Nodes without services.
+    pub(super) nodes: Vec<v1::Node>,
     /// Peering changes, which are applied after all other commands.
     pub(super) peerings: Vec<Change>,
     pub(super) observations: v1::ObserveReply,
@@ -47,6 +49,7 @@ impl TestWorld {
             services: Vec::new(),
             checks: Vec::new(),
             entries: Vec::new(),
+            nodes: Vec::new(),
             peerings: Vec::new(),
             observations: v1::ObserveReply {
                 now_millis: NOW_MILLIS,
@@ -198,6 +201,17 @@ impl TestWorld {
             id: format!("{service}-2-proxy"),
             ..observed
         });
+    }
+
+    /// Adds an instance of a service on another node, with a sidecar and without checks.
+    pub(super) fn copy_to(&mut self, node: &'static str, service: &str) {
+        let proxy = format!("{service}-proxy");
+        let copies = [service, &proxy].map(|id| (node, self.service(id).clone()));
+        self.services.extend(copies);
+        let observed = self.observed(&proxy).clone();
+        let mut reports = self.observations.reports.iter_mut();
+        let report = reports.find(|report| report.node_name == node);
+        report.unwrap().proxies.push(observed);
     }
 
     /// Sets the health of a service, which its proxy mirrors.
@@ -371,6 +385,12 @@ impl TestWorld {
                 ..v1::Register::default()
             }));
         }
+        commands.extend(self.nodes.iter().map(|node| {
+            Command::Register(v1::Register {
+                node: Some(node.clone()),
+                ..v1::Register::default()
+            })
+        }));
         for entry in &self.entries {
             let entry = ParsedConfigEntry::parse(entry).unwrap();
             commands.push(Command::ConfigEntry(v1::ConfigEntryCommand {

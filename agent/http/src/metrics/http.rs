@@ -84,6 +84,7 @@ pub(crate) struct HttpMetrics {
     pushes: Family<PushLabels, Counter>,
     consul_requests: Family<ConsulRequestLabels, Counter>,
     body_warnings: Family<BodyWarningLabels, Counter>,
+    logins: Family<[(&'static str, String); 2], Counter>,
 }
 
 impl HttpMetrics {
@@ -109,6 +110,7 @@ impl HttpMetrics {
             pushes: Family::default(),
             consul_requests: Family::default(),
             body_warnings: Family::default(),
+            logins: Family::default(),
             routes,
         };
         registry.register(
@@ -181,6 +183,11 @@ impl HttpMetrics {
             "Fields of request bodies that had no effect, by route and reason",
             metrics.body_warnings.clone(),
         );
+        registry.register(
+            "weft_logins",
+            "Logins with an auth method, by the method's type and the outcome",
+            metrics.logins.clone(),
+        );
         metrics
     }
 
@@ -191,6 +198,14 @@ impl HttpMetrics {
             reason,
         };
         self.body_warnings.get_or_create(&labels).inc();
+    }
+
+    pub(crate) fn count_login(&self, method_type: &str, outcome: &str) {
+        let labels = [
+            ("type", method_type.to_owned()),
+            ("outcome", outcome.to_owned()),
+        ];
+        self.logins.get_or_create(&labels).inc();
     }
 
     pub(crate) fn count_consul_request(&self, is_answered: bool) {

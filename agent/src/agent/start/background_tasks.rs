@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use tokio::task::JoinHandle;
 use weft_config::runtime::BootstrapSetting;
+use weft_containers::ContainerStatuses;
 use weft_http::InProcessApi;
 use weft_mesh::NodeMesh;
 
@@ -25,6 +26,7 @@ pub(super) fn start_reporter(
     base: &AgentBase,
     parts: &ClusterParts,
     mesh: &NodeMesh,
+    containers: ContainerStatuses,
     api: InProcessApi,
 ) {
     let AgentBase {
@@ -56,6 +58,7 @@ pub(super) fn start_reporter(
         sink: parts.backends.observations.clone(),
         mesh: mesh.clone(),
         facts: Some(facts),
+        containers,
         prober: NodeProber {
             mesh: mesh.clone(),
             access: parts.access.clone(),

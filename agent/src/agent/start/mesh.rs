@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use tokio::task::JoinHandle;
+use weft_containers::ContainerStatuses;
 use weft_dns::HostnameLookup;
 use weft_http::InProcessApi;
 use weft_mesh::leaf_certificates::{LeafCertificates, LeafDeps};
@@ -103,15 +104,15 @@ pub(super) fn start_mesh(
     Ok((mesh, task))
 }
 
-/// Starts the tasks that register the containers and pods of this host.
+/// Starts the tasks that register the containers and pods of this host. Returns the statuses of the containers.
 pub(super) fn start_workload_discovery(
     base: &AgentBase,
     parts: &ClusterParts,
     mesh: &NodeMesh,
     pods: Option<crate::pods::RestoredPods>,
     api: InProcessApi,
-) {
-    let containers = crate::containers::follow(
+) -> ContainerStatuses {
+    let (statuses, containers) = crate::containers::follow(
         &base.config,
         &parts.local,
         &parts.access,
@@ -125,6 +126,7 @@ pub(super) fn start_workload_discovery(
         let following = pods.follow(api, &mut base.registry.lock());
         tokio::spawn(base.stop.clone().run_until_cancelled_owned(following));
     }
+    statuses
 }
 
 pub(super) fn start_xds(

@@ -31,6 +31,50 @@ fn invalid_and_unknown_variables_are_reported_by_name() {
 }
 
 #[test]
+fn unreadable_token_file_is_an_invalid_variable() {
+    let mut command = Command::new(weft());
+    command.arg("sidecar").env_clear().envs([
+        ("WEFT_SIDECAR_SERVERS", "127.0.0.1:1"),
+        ("WEFT_SIDECAR_SERVICE", "web"),
+        ("WEFT_SIDECAR_TOKEN_FILE", "no-such-file"),
+    ]);
+    let output = command.output().unwrap();
+    let text = output_text(&output);
+    assert_eq!(output.status.code(), Some(78), "{text}");
+    assert!(text.contains("WEFT_SIDECAR_TOKEN_FILE"), "{text}");
+}
+
+#[test]
+#[ignore = "needs network namespaces"]
+fn unreadable_upstream_is_reported_with_advice_for_a_sidecar() {
+    with_only_loopback(|| {
+        let cluster = SidecarCluster::start(1);
+        let w = &cluster.w;
+        let server = w.at(1);
+        server
+            .put("/v1/namespace", r#"{"Name": "shop"}"#)
+            .unwrap()
+            .ok();
+        let db = json!({"Name": "db", "Namespace": "shop", "Port": 1, "Connect": {"SidecarService": {}}});
+        server
+            .put("/v1/agent/service/register", db.to_string())
+            .unwrap()
+            .ok();
+        let web = cluster.sidecar(0, "web", &[("UPSTREAMS", "shop/db:5432")]);
+        w.until("the sidecar to name the missing policy", || {
+            web.log().contains("builtin/namespace-read").then_some(())
+        });
+        assert!(!web.log().contains("acl.tokens.agent"), "{}", web.log());
+        let metrics = server
+            .get("/v1/agent/metrics?format=prometheus")
+            .unwrap()
+            .text();
+        let logins = r#"weft_logins_total{type="jwt",outcome="succeeded"} 1"#;
+        assert!(metrics.contains(logins), "{metrics}");
+    });
+}
+
+#[test]
 #[ignore = "needs network namespaces"]
 fn sidecar_that_cannot_log_in_or_register_exits_with_the_cause() {
     with_only_loopback(|| {

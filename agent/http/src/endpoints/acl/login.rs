@@ -54,11 +54,14 @@ impl LoginRequest {
 pub(crate) async fn login(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let (request, method) = begin(&mut call, AclRequestBody::Login).await?;
     let verifier = &call.api.deps.login;
-    let claims = verifier
-        .verify(&method, request.bearer_token.reveal())
-        .await?;
-    let description = describe(&method, &claims, "token created via login", &request.meta);
-    create_token(&call, &method, &claims, description).await
+    let login = async {
+        let claims = verifier
+            .verify(&method, request.bearer_token.reveal())
+            .await?;
+        let description = describe(&method, &claims, "token created via login", &request.meta);
+        create_token(&call, &method, &claims, description).await
+    };
+    counted(&call, &method, login.await)
 }
 
 /// Returns the authorization URL at which the browser starts an OIDC login.
@@ -82,17 +85,35 @@ pub(crate) async fn oidc_auth_url(mut call: ApiCall) -> Result<ApiReply, ApiErro
 pub(crate) async fn oidc_callback(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let (request, method) = begin(&mut call, AclRequestBody::OidcCallback).await?;
     let verifier = &call.api.deps.login;
-    let claims = verifier
-        .oidc_callback(
-            &method,
-            &request.state,
-            &request.code,
-            &request.client_nonce,
-        )
-        .await?;
-    let prefix = "token created via OIDC login";
-    let description = describe(&method, &claims, prefix, claims.meta());
-    create_token(&call, &method, &claims, description).await
+    let login = async {
+        let claims = verifier
+            .oidc_callback(
+                &method,
+                &request.state,
+                &request.code,
+                &request.client_nonce,
+            )
+            .await?;
+        let prefix = "token created via OIDC login";
+        let description = describe(&method, &claims, prefix, claims.meta());
+        create_token(&call, &method, &claims, description).await
+    };
+    counted(&call, &method, login.await)
+}
+
+/// Counts the result of a login, and returns that result.
+fn counted(
+    call: &ApiCall,
+    method: &v1::AclAuthMethod,
+    result: Result<ApiReply, ApiError>,
+) -> Result<ApiReply, ApiError> {
+    let outcome = match &result {
+        Ok(_) => "succeeded",
+        Err(error) if error.status.is_client_error() => "denied",
+        Err(_) => "failed",
+    };
+    call.api.metrics.count_login(&method.r#type, outcome);
+    result
 }
 
 /// Decodes a login request and looks up its auth method.

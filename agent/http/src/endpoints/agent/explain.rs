@@ -92,7 +92,10 @@ pub(crate) async fn call(call: ApiCall) -> Result<ApiReply, ApiError> {
     // Wait for reports that reflect the current index, to avoid explaining a failure that the latest change has already
     // fixed.
     let index = call.api.deps.backend.state().index().get();
-    let is_complete = |seen: &v1::ObserveReply| has_reports(seen, &nodes, index);
+    let possible_hosts = hosts_of_unregistered(&call, &[source, destination]);
+    let is_complete = |seen: &v1::ObserveReply| {
+        has_reports(seen, &nodes, index) && has_current_reports(seen, &possible_hosts)
+    };
     let mut callers = Vec::from_iter(nodes_of(&call, &[source]));
     callers.sort_by_key(|node| {
         (
@@ -309,11 +312,14 @@ pub(crate) async fn health(call: ApiCall) -> Result<ApiReply, ApiError> {
     let has_leader = catch_up(&call).await?;
     // The agent on a failed node may still be sending reports, which can reveal the cause of the failure.
     let failed = failed_nodes_of(&call, &service);
-    let observations = if failed.is_empty() {
+    let possible_hosts = hosts_of_unregistered(&call, &[&service]);
+    let observations = if failed.is_empty() && possible_hosts.is_empty() {
         v1::ObserveReply::default()
     } else {
         observe(&call, &service, 0, |seen| {
-            has_reports(seen, &failed, 0) && !awaits_findings(seen, &failed)
+            has_reports(seen, &failed, 0)
+                && !awaits_findings(seen, &failed)
+                && has_current_reports(seen, &possible_hosts)
         })
         .await
     };
@@ -439,6 +445,31 @@ fn nodes_of(call: &ApiCall, services: &[&str]) -> BTreeSet<String> {
     proxies
         .map(|proxy| weft_mesh::agent_node(proxy.node).to_ascii_lowercase())
         .collect()
+}
+
+/// Returns the lowercased names of all live nodes if one of `services` has no instance, because any agent may have closed
+/// a container of that service. Otherwise, returns no nodes.
+fn hosts_of_unregistered(call: &ApiCall, services: &[&str]) -> BTreeSet<String> {
+    let state = call.api.deps.backend.state();
+    let trace = ReadTrace::off();
+    let reader = state.read(&trace);
+    let is_registered = |service: &&str| {
+        reader.health_rows(service).next().is_some() || !nodes_of(call, &[service]).is_empty()
+    };
+    if services.iter().all(is_registered) {
+        return BTreeSet::new();
+    }
+    let nodes = reader.nodes().rows.into_iter();
+    let alive = nodes.filter(|node| is_alive(call, &node.name));
+    alive.map(|node| node.name.to_ascii_lowercase()).collect()
+}
+
+/// Returns `true` if every node in `nodes` has sent a current report.
+fn has_current_reports(seen: &v1::ObserveReply, nodes: &BTreeSet<String>) -> bool {
+    let reports = seen.reports.iter();
+    let current = reports.filter(|report| is_current(report, seen.now_millis));
+    let reported = current.map(|report| report.node_name.to_ascii_lowercase());
+    nodes.is_subset(&reported.collect())
 }
 
 /// Returns the lowercased names of the nodes that host an instance of `service` and are marked as failed by gossip.

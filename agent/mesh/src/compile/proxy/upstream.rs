@@ -90,7 +90,7 @@ pub(super) fn upstream(
         let why = if weft_proto::service_name::ServiceName::parse(&wanted.name).is_in_default() {
             "its instances are not known yet, or it resolves to no service"
         } else {
-            "its instances are not known yet, it resolves to no service, or no token of this agent may read its namespace (see weft views)"
+            "its instances are not known yet, it resolves to no service, or no token of this agent or sidecar may read its namespace"
         };
         problems.push(unusable("proxy.endpoints_unknown", why.to_owned()));
     }
