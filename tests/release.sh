@@ -110,7 +110,7 @@ check_tarball() {
   step "release: tarball for $1"
   tar -xzf "$out/$folder.tar.gz"
   for file in LICENSE README.md RELEASE.txt dns/unbound.conf systemd/weft.service weft.d/00-defaults.hcl completions/weft.{bash,fish,zsh} \
-    man/weft.1 examples/guide/{sample.sh,samples/agent.sh} examples/vm-cluster/shop/app.py; do
+    man/weft.1 deploy/compose/{setup.sh,remove.sh,weft.yml} examples/guide/{sample.sh,samples/agent.sh} examples/vm-cluster/shop/app.py; do
     [ -s "$folder/$file" ] || die "the tarball lacks $file"
   done
   expect_in "the tarball has musl's notice" "musl as a whole is licensed" "$(<"$folder/NOTICE")"

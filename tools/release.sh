@@ -152,7 +152,7 @@ write_tarball() {
   "$strip" --strip-debug -o "$files/weft" "$programs/$1/weft"
   "$strip" -o "$files/weft-demo" "$programs/$1/weft-demo"
   cp -r tools/try.sh LICENSE "$work/NOTICE" "$work/out/RELEASE.txt" deploy/{dns,systemd,weft.d} "$files"
-  cp -r --parents examples/guide examples/vm-cluster/shop "$files"
+  cp -r --parents deploy/compose examples/guide examples/vm-cluster/shop "$files"
   cp deploy/tarball/README.md "$files"
   for shell in bash fish zsh; do "$programs/$host/weft" completion $shell >"$files/completions/weft.$shell"; done
   "$programs/$host/weft" man "$files/man" >/dev/null

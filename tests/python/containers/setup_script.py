@@ -8,6 +8,7 @@ Needs root, and Docker with Compose.
 import json
 import os
 import pathlib
+import re
 import socket
 import subprocess
 import sys
@@ -123,6 +124,9 @@ def second_host():
     soon("a new project needs no token", second(f"{compose('blog')} {ping} db ping"), "PONG")
     soon("a call to the other host", second(f"{compose('blog')} {ping} db.virtual.shop.ns.consul ping"), "PONG")
     soon("the same project is reported", "weft check", "weft namespace grant -node=host-2 shop")
+    run(f"{compose('shop')} stop db")
+    soon("explain names the missing grant", "weft explain shop/web shop/db", "shop-db-1 of shop/db on host-2 is closed")
+    run(f"{compose('shop')} start db")
     # A closed container drops packets, so curl reports a timeout.
     connect = "curl -sS --connect-timeout 2 db:6379"
     once("and is closed to outsiders", second(f"docker run --rm --network shop_default redis {connect}"), "exit 28")
@@ -136,6 +140,20 @@ def second_host():
     once("change nothing", f"test ! -e {typo.parent}/gateway.hcl; weft members", "exit 0")
     once("a gateway is added later", f"{SETUP} -acme-email=ops@shop.example", "exit 0")
     soon("and listens", "curl -si 127.0.0.1", " 404 ")
+
+
+def guide_sidecar():
+    """Runs the Compose file and the commands of the guide's page about sidecars, and calls that sidecar from a project."""
+    section = (ROOT / "docs/src/how-to/agentless-sidecar.md").read_text().split("## Run the sidecar in a container")[1]
+    file, commands = re.findall(r"^```(?:yaml|bash)\n(.*?)^```$", section, re.MULTILINE | re.DOTALL)
+    os.mkdir("cache")
+    pathlib.Path("cache/compose.yml").write_text(file)
+    pathlib.Path(".config/weft-host/weft.d/sidecars.hcl").write_text("auto_encrypt { allow_tls = true }")
+    once("the server admits sidecars", f"docker restart weft-mesh-agent-1; {SETUP}", "exit 0")
+    once("the guide's sidecar starts", f"cd cache; {commands}", "exit 0")
+    run("weft intention create shop/web default/cache")
+    soon("and serves a project", f"{compose('shop')} exec -T web redis-cli -h cache.virtual.consul ping", "PONG")
+    once("and deregisters", "cd cache; docker compose down; weft catalog services | grep -c cache || true", "\n0\n")
 
 
 def removal():
@@ -157,6 +175,7 @@ def main():
         start(weft)
         first_host()
         second_host()
+        guide_sidecar()
         removal()
 
 
