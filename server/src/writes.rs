@@ -33,7 +33,9 @@ const MISSED_HEARTBEATS_MAX: u32 = 2;
 
 /// Message of [`WriteFailure::Denied`] when the leader's ACL tables changed after a write's permissions were checked.
 /// The caller should catch up, check the permissions again and retry the write.
-pub const RIGHTS_OUTDATED: &str = "the permissions of the token may have changed";
+///
+/// The text is part of the protocol between servers: followers of every version compare it, so it must never change.
+pub const RIGHTS_OUTDATED: &str = "the rights of the token may have changed";
 
 impl ServerCore {
     /// Timestamps and proposes a command, forwarding it to the leader if necessary, and waits until this server has
@@ -303,6 +305,11 @@ mod tests {
     use super::*;
     use crate::config::BootstrapMode;
     use crate::test_servers::start_member;
+
+    #[test]
+    fn outdated_permissions_have_the_text_that_released_servers_compare() {
+        assert_eq!(RIGHTS_OUTDATED, "the rights of the token may have changed");
+    }
 
     /// Builds a write to a unique key, because a no-op write would not need a proposal permit.
     fn put() -> Command {
