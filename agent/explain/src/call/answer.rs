@@ -39,7 +39,10 @@ pub(super) fn only_datagrams(case: &CallCase<'_>) -> Option<String> {
             && row.destination.eq_ignore_ascii_case(destination)
     });
     (has_datagrams && case.traffic.requests == 0 && case.traffic.failure.is_none()).then(|| {
-        format!("{caller} has sent UDP datagrams to {destination}, but weft does not observe the replies")
+        format!(
+            "{caller} has sent UDP datagrams to {destination}, but weft does not \
+            observe the replies"
+        )
     })
 }
 

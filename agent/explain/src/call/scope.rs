@@ -84,7 +84,8 @@ fn host_fault(case: &CallCase<'_>, host: &str) -> Option<ExplainStep> {
     let step = match faults.into_iter().next() {
         Some(fault) => failed(&fault.text).with_remedy(fault.remedy),
         None => failed("no instance runs there").with_remedy(format!(
-            "start {} on {node}, or let its name reach other hosts with the label weft.scope=failover",
+            "start {} on {node}, or let its name reach other hosts with the label \
+             weft.scope=failover",
             destination.name
         )),
     };
