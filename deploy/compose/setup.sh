@@ -162,7 +162,7 @@ create_settings() {
     : "${address:=127.0.0.1}"
   fi
   update_settings
-  write_setting host.hcl '# Written once by setup.sh. After you change the files in this folder, restart the agent: docker compose restart agent
+  write_setting host.hcl '# Written once by setup.sh. After you change the files in this folder, run this in the parent folder: docker compose restart agent
 sealing_key_file         = "/etc/weft.d/sealing.key"
 default_intention_policy = "deny"
 client_addr              = "127.0.0.1"

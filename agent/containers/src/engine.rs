@@ -382,10 +382,10 @@ fn unhealthy_reason(state: &ContainerState) -> Option<String> {
                 .flatten()
                 .last()
                 .and_then(|run| run.output.as_deref());
-            Some(format!(
-                "its HEALTHCHECK fails: {}",
-                output.unwrap_or_default().trim()
-            ))
+            Some(match output.unwrap_or_default().trim() {
+                "" => "its HEALTHCHECK fails without output".to_owned(),
+                output => format!("its HEALTHCHECK fails: {output}"),
+            })
         }
         _ => None,
     }

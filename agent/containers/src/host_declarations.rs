@@ -1,6 +1,8 @@
 //! The projects, service names and config entries that the labels of this host's containers declare.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+
+use weft_proto::service_scope::ServiceScope;
 
 use crate::labels::DeclaredEntries;
 use crate::placement::Placement;
@@ -11,8 +13,10 @@ use crate::placement::Placement;
 pub(crate) struct HostDeclarations {
     /// Projects that have a labelled container, in any state.
     pub(crate) projects: BTreeSet<String>,
-    /// Projects that have a container with `weft.audit`. One-off containers count only while they run.
+    /// Projects that are in audit mode.
     pub(crate) audited: BTreeSet<String>,
+    /// The scopes of the services that have a stopped container.
+    pub(crate) stopped_scopes: BTreeMap<String, ServiceScope>,
     /// Claims on service names, oldest container first.
     pub(crate) claims: Vec<NameClaim>,
     /// The services with `weft.shared`.

@@ -292,13 +292,12 @@ impl InstancePlanner {
             let state = one.container.running.as_ref();
             let is_running = state.is_some_and(|state| check_network(labelled, state).is_ok());
             host.projects.insert(one.project.clone());
-            if labelled
-                .mesh
-                .iter()
-                .any(|(_, declared)| declared.is_audited)
-                && (state.is_some() || !one.container.is_one_off())
-            {
+            if keeps_project_audited(one, labelled, all) {
                 host.audited.insert(one.project.clone());
+            }
+            if state.is_none() && !one.container.is_one_off() {
+                host.stopped_scopes
+                    .extend(self.scope(one).map(|scope| (service.clone(), scope)));
             }
             if let Some((_, declared)) = labelled.mesh.as_ref().filter(|_| is_running) {
                 host.entries.push(ContainerEntries {
@@ -455,6 +454,25 @@ impl InstancePlanner {
         }
         Ok(planned)
     }
+}
+
+/// Returns `true` if the container has `weft.audit`, and is running or may be restarting. A stopped container is left
+/// over from audit mode if it is a one-off container, or if the running containers of its project were all created later.
+fn keeps_project_audited(
+    one: &LabelledContainer<'_>,
+    service: &LabelledService,
+    all: &[LabelledContainer<'_>],
+) -> bool {
+    let container = one.container;
+    let is_contemporary = |other: &LabelledContainer<'_>| {
+        other.project == one.project
+            && other.container.running.is_some()
+            && labels::requests_mesh(&other.container.labels)
+            && other.container.created <= container.created
+    };
+    service.mesh.iter().any(|(_, declared)| declared.is_audited)
+        && (container.running.is_some()
+            || (!container.is_one_off() && all.iter().any(is_contemporary)))
 }
 
 /// Plans a container whose service has no placement yet. A mesh container is held at the gate, as if it were waiting

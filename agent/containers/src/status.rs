@@ -1,5 +1,6 @@
 //! Reports container status through the `/v1/agent/containers` endpoint, a metric and the log.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -10,6 +11,7 @@ use serde_json::{Value, json};
 use weft_api::agent::containers::{
     AgentContainersResponse, LabeledContainerEntry, ProjectContainerEntry,
 };
+use weft_proto::service_scope::ServiceScope;
 use weft_proto::v1;
 
 use crate::container::{Container, NetworkMode, RunningContainer, published};
@@ -23,7 +25,7 @@ const STATES: [&str; 6] = [
     "closed",
     "unprotected",
 ];
-/// Maximum number of closed containers in a report to the servers.
+/// Maximum number of closed containers, and of stopped services, in a report to the servers.
 const REPORTED_MAX: usize = 256;
 
 /// A running container with weft's labels.
@@ -78,6 +80,7 @@ pub struct ContainerStatuses {
     /// The per-container statuses, and the problems that affect the whole host.
     last: Arc<Mutex<(Vec<ContainerStatus>, Vec<String>)>>,
     projects: Arc<Mutex<Vec<ProjectContainerEntry>>>,
+    stopped_scopes: Arc<Mutex<BTreeMap<String, ServiceScope>>>,
     counts: Family<[(&'static str, &'static str); 1], Gauge>,
 }
 
@@ -126,6 +129,20 @@ impl ContainerStatuses {
             })
         });
         closed.take(REPORTED_MAX).collect()
+    }
+
+    /// Returns the scope of each service that has a stopped container, by `PROJECT/NAME`, up to a limit.
+    #[must_use]
+    pub fn stopped_scopes(&self) -> Vec<(String, String)> {
+        let scopes = self.stopped_scopes.lock();
+        let scopes = scopes.iter().take(REPORTED_MAX);
+        scopes
+            .map(|(key, scope)| (key.clone(), scope.as_str().to_owned()))
+            .collect()
+    }
+
+    pub(crate) fn set_stopped_scopes(&self, scopes: &BTreeMap<String, ServiceScope>) {
+        self.stopped_scopes.lock().clone_from(scopes);
     }
 
     pub(crate) fn set_projects(&self, containers: Vec<ProjectContainerEntry>) {

@@ -290,6 +290,9 @@ impl ContainerWatcher {
         let (mut planned, declared) =
             self.planner
                 .plan(&containers, &results, &(self.config.token)());
+        self.config
+            .statuses
+            .set_stopped_scopes(&declared.stopped_scopes);
         self.declared
             .send_if_modified(|was| was.replace(declared.clone()) != Some(declared));
         self.register(&mut planned).await;

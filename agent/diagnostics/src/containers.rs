@@ -20,7 +20,7 @@ pub(crate) const CHECKS: &[AgentCheck] = &[DiagnosticCheck {
 pub(crate) const COMMAND_CHECKS: &[AgentCheck] = &[DiagnosticCheck {
     id: "containers.scope",
     condition: "no Compose service name reaches another host by accident",
-    hint: "set docker.service_scope = \"host\" on these hosts, and add the label weft.scope=failover to each service that other hosts must reach",
+    hint: "add the label weft.scope=failover to each service that other hosts must reach; then add docker { service_scope = \"host\" } to the settings of these hosts, and restart their agents",
     evaluate: scopes,
 }];
 

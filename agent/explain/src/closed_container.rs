@@ -11,7 +11,7 @@ use crate::step_kind::StepKind;
 
 /// A closed container and its host.
 pub(crate) struct ClosedOnHost<'a> {
-    pub(crate) node: &'a str,
+    node: &'a str,
     container: &'a v1::ClosedContainer,
 }
 
@@ -38,6 +38,12 @@ impl<'a> ClosedOnHost<'a> {
         })
     }
 
+    /// Returns `true` if the container is on `node`, and belongs to `project` or to a service in `default`.
+    pub(crate) fn is_on(&self, node: &str, project: &str) -> bool {
+        let service = ServiceName::parse(&self.container.service);
+        self.node.eq_ignore_ascii_case(node) && (service.is_in_default() || service.is_in(project))
+    }
+
     /// Describes the container and its problem. The details are omitted if the user may not read the node.
     pub(crate) fn description(&self, cluster: &ClusterFacts<'_>) -> String {
         let v1::ClosedContainer {
@@ -62,7 +68,7 @@ impl<'a> ClosedOnHost<'a> {
     }
 }
 
-/// Returns a failed step if a service without instances has a closed container.
+/// Returns a failed step if the service has a closed container.
 pub(crate) fn step(
     cluster: &ClusterFacts<'_>,
     kind: StepKind,

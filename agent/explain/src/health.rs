@@ -4,6 +4,7 @@
 
 use weft_base::{ShellCommand, counted};
 use weft_catalog::InstanceHealth;
+use weft_config::definition::CONTAINER_META;
 use weft_proto::v1;
 
 use crate::explanation::{ExplainStep, Explanation};
@@ -41,6 +42,11 @@ pub fn explain_health(cluster: &ClusterFacts<'_>, service: &str) -> Explanation 
         let subject = subject(cluster, &presence, instance);
         step.about(subject).partly(!healthy.is_empty())
     }));
+    // A closed container of a project matters only to the project's own service, not to a machine's service of that name.
+    if is_container(&presence) {
+        let closed = closed_container::step(cluster, INSTANCE, name);
+        steps.extend(closed.map(|step| step.about("closed").partly(true)));
+    }
     steps.extend(history::flapping(cluster, &presence));
     steps.push(in_dns(name, healthy.len()));
     steps.push(in_mesh(cluster, &presence));
@@ -49,6 +55,11 @@ pub fn explain_health(cluster: &ClusterFacts<'_>, service: &str) -> Explanation 
         healthy => format!("all {healthy} instances of {name} are healthy"),
     };
     Explanation::conclude(question, steps, true, success)
+}
+
+fn is_container(service: &ServicePresence<'_>) -> bool {
+    let mut instances = service.instances.iter();
+    instances.any(|instance| instance.service.meta.contains_key(CONTAINER_META))
 }
 
 fn unknown(cluster: &ClusterFacts<'_>, name: &str) -> ExplainStep {

@@ -37,6 +37,8 @@ pub(crate) const INSTANCES: StepKind = StepKind::new("instances", "Instances");
 pub(crate) const SCOPE: StepKind = StepKind::new("scope", "Scope");
 /// Step that checks network connectivity between the proxies.
 pub(crate) const CONNECTION: StepKind = StepKind::new("connection", "Connection");
+/// Step that reports a published port of a container that refuses callers on other hosts.
+pub(crate) const PUBLISHED_PORT: StepKind = StepKind::new("published_port", "Published port");
 /// Step that checks whether intentions allow the call.
 pub(crate) const INTENTION: StepKind = StepKind::new("intention", "Intention");
 /// Step that checks connection, request and rate limits.

@@ -170,6 +170,7 @@ impl ObservationReporter {
             findings: found.unwrap_or_default(),
             probes,
             closed_containers: self.containers.closed(),
+            stopped_scopes: self.containers.stopped_scopes().into_iter().collect(),
             ..report
         };
         // Detect clock skew here, because gossip would need a full round of probes to detect it.

@@ -7,7 +7,9 @@ mod live_request;
 mod pod;
 mod reason;
 
-use super::client::{AgentHttpClient, ClientArgs, QueryParameters};
+use weft_api::agent::explain::ExplanationResponse;
+
+use super::client::{AgentHttpClient, ClientArgs, QueryParameters, decode};
 use super::failure::{CliExit, CliFailure, CliResult};
 use super::inventory::{ClusterInventory, summarize_services};
 use super::service_list::closest_service;
@@ -203,6 +205,10 @@ async fn service_or_unknown(client: AgentHttpClient, name: &str) -> CliResult {
                      finds the cause",
                 ));
             }
+            if let Some(found) = closed_container(&client, name).await {
+                explanation::print(client.format(), &found)?;
+                return explanation::result_of_verdict(&found);
+            }
             let visibility = if inventory.is_filtered {
                 " that this token may read"
             } else {
@@ -277,6 +283,17 @@ async fn health(client: AgentHttpClient, service: &str) -> CliResult {
         crate::service_names::locate(&client, crate::require_path_segment(service)?).await;
     let path = format!("/v1/agent/explain/health/{service}");
     show(&client, &format!("health of {service}"), &path, &[]).await
+}
+
+/// Returns the explanation of a service that is missing from the catalog because its container is closed.
+async fn closed_container(client: &AgentHttpClient, service: &str) -> Option<serde_json::Value> {
+    let service = crate::require_path_segment(service).ok()?;
+    let (client, service) = crate::service_names::locate(client, service).await;
+    let path = format!("/v1/agent/explain/health/{service}");
+    let found = explanation::fetch(&client, "", &path, &[]).await.ok()?;
+    let steps = decode::<ExplanationResponse>(&found).ok()?.steps;
+    let is_closed = steps.iter().any(|step| step.reason == "container.closed");
+    is_closed.then_some(found)
 }
 
 async fn lock(client: AgentHttpClient, args: &ExplainLockArgs) -> CliResult {

@@ -96,6 +96,11 @@ fn requested_parts(node: &SelectedNode, query: &v1::ObserveRequest) -> v1::NodeR
         settled_index: report.settled_index,
         proxies: part(query.proxies, &report.proxies),
         closed_containers: part(query.proxies, &report.closed_containers),
+        stopped_scopes: if query.proxies {
+            report.stopped_scopes.clone()
+        } else {
+            Default::default()
+        },
         refusals: part(query.refusals, &report.refusals),
         findings: part(query.findings, &report.findings),
         calls: calls.cloned().collect(),

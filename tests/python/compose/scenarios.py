@@ -198,6 +198,9 @@ def written_labels(host, report):
         write_labels()
         report.check("a datagram in audit mode", last_result(results, "mail-resolver-1"), "mail-resolver-1")
         labelled.compose("run", "--rm", "cli", "stub", "call", "tcp", "db", "5432")
+        labelled.start("admin")
+        labelled.wait_ready(host)
+        labelled.compose("stop", "--timeout=0", "admin")
         write_labels()
         until(lambda: [one for one in host.statuses().values() if one["Problems"]], [])
         report.check(

@@ -126,6 +126,7 @@ def second_host():
     soon("the same project is reported", "weft check", "weft namespace grant -node=host-2 shop")
     run(f"{compose('shop')} stop db")
     soon("explain names the missing grant", "weft explain shop/web shop/db", "shop-db-1 of shop/db on host-2 is closed")
+    soon("also for the service alone", "weft explain shop/db", "shop-db-1 of shop/db on host-2 is closed")
     run(f"{compose('shop')} start db")
     # A closed container drops packets, so curl reports a timeout.
     connect = "curl -sS --connect-timeout 2 db:6379"

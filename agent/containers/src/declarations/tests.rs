@@ -557,7 +557,8 @@ async fn finished_job_leaves_audit_mode_with_its_project() {
         assert!(is_audited(&host), "the project is still audited");
         host.run(&["shop/db", "-shop/job weft.audit=true"]).await;
         assert!(is_audited(&host), "the job's container may be restarted");
-        host.run(&["shop/db"]).await;
+        // The containers are listed in the order of their creation.
+        host.run(&["-shop/job weft.audit=true", "shop/db"]).await;
         assert!(!is_audited(&host));
         let intentions = host.entry(&format!("service-intentions/{job}"));
         assert_eq!(intentions["Sources"][0]["Action"], "deny");

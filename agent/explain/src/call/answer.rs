@@ -11,7 +11,7 @@ use super::CallCase;
 use crate::explanation::ExplainStep;
 use crate::remedy::change_entry;
 use crate::remedy::nomad_allocation;
-use crate::step_kind::{ANSWER, APPLICATION, CONNECTION, LIMITS};
+use crate::step_kind::{ANSWER, APPLICATION, CONNECTION, LIMITS, PUBLISHED_PORT};
 
 /// Keys in the `limits` object of an upstream's config.
 const UPSTREAM_LIMITS: [&str; 3] = [
@@ -218,6 +218,32 @@ fn counted_calls(calls: u64) -> String {
     counted(usize::try_from(calls).unwrap_or(usize::MAX), "call")
 }
 
+/// Returns a step if the destination publishes a port that the caller cannot use from its host.
+pub(super) fn published_port(case: &CallCase<'_>) -> Option<ExplainStep> {
+    let ports = case.destination.instances.iter().find_map(|instance| {
+        let mut callers = case.caller.proxies.iter();
+        let has_remote_caller = callers.any(|caller| caller.node() != instance.node.name);
+        instance
+            .service
+            .meta
+            .get(PUBLISHED_META)
+            .filter(|_| has_remote_caller)
+    })?;
+    let text = format!(
+        "{} refuses calls from other hosts to its published port {ports}, because they have no \
+         identity. These calls are not recorded",
+        case.destination.name
+    );
+    // If calls are recorded, the caller probably does not use the port.
+    let step = match case.traffic.requests {
+        0 => PUBLISHED_PORT.warning(text),
+        _ => PUBLISHED_PORT.unknown(text),
+    };
+    Some(step.because("call.published_port").with_remedy(
+        "call the service by its name, or list the container's own port in the label weft.public",
+    ))
+}
+
 pub(super) fn answers(case: &CallCase<'_>) -> ExplainStep {
     let traffic = &case.traffic;
     let caller = &case.caller.name;
@@ -243,16 +269,7 @@ pub(super) fn answers(case: &CallCase<'_>) -> ExplainStep {
         return ANSWER.unknown(text);
     }
     if traffic.requests == 0 {
-        let mut instances = case.destination.instances.iter();
-        return match instances.find_map(|one| one.service.meta.get(PUBLISHED_META)) {
-            Some(ports) => ANSWER.unknown(format!(
-                "{}. A call from another host to the published port {ports} has no identity, \
-                 so {destination} refuses the call without a record: call the service by its \
-                 name, or open the port with the label weft.public",
-                no_success(case)
-            )),
-            None => ANSWER.unknown(no_success(case)),
-        };
+        return ANSWER.unknown(no_success(case));
     }
     let rate = format!("{caller} calls {destination} {}", traffic.frequency());
     match traffic.failures {

@@ -127,7 +127,8 @@ pub fn explain_call(facts: &CallFacts<'_>) -> Explanation {
     // Likewise, a probe that reaches another host does not prove that the short name works.
     let at = steps.iter().position(|step| step.kind == CONNECTION.id);
     let at = at.unwrap_or(steps.len());
-    steps.splice(at..at, scope::step(&case));
+    let for_containers = [scope::step(&case), answer::published_port(&case)];
+    steps.splice(at..at, for_containers.into_iter().flatten());
     steps.splice(..0, hidden_cause::exhausted_proxy(&case));
     comparison::add_steps(&case, &mut steps);
     let idle_caller = steps

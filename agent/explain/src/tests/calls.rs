@@ -240,21 +240,6 @@ fn healthy_call_is_reported_as_working_once_traffic_is_observed() {
 }
 
 #[test]
-fn idle_call_to_container_mentions_its_closed_published_port() {
-    let mut world = TestWorld::healthy();
-    let meta = &mut world.service("db").meta;
-    meta.insert(
-        weft_config::definition::PUBLISHED_META.into(),
-        "8080".into(),
-    );
-    let idle = format!("{:?}", world.explain_call());
-    assert!(
-        idle.contains("published port 8080") && idle.contains("weft.public"),
-        "{idle}"
-    );
-}
-
-#[test]
 fn missing_local_port_is_allowed_only_between_containers() {
     let mut world = TestWorld::healthy();
     world.proxy("db-proxy", "LocalServicePort", json!(0));

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use weft_cluster::{CatalogChange, ChangedKind, sidecar_node};
-use weft_config::definition::{CONTAINER_META, PROJECT_META};
+use weft_config::definition::{CONTAINER_META, PROJECT_META, PUBLISHED_META};
 use weft_proto::service_scope::SCOPE_META;
 use weft_proto::v1;
 
 use super::world::{NOW_MILLIS, TestWorld};
 use crate::ExplainVerdict::{Degraded, Fails, Unknown, Works};
-use crate::explain_health;
+use crate::{StepVerdict, explain_health};
 
 const NO_INSTANCE: &str = "web on n1 reaches db only on its own host, and no instance runs there";
 
@@ -62,10 +62,51 @@ fn scope_does_not_apply_to_callers_of_other_projects() {
 fn scope_is_checked_for_each_host_of_the_caller() {
     let mut world = project("host");
     world.copy_to("n2", "web");
-    world.expect(Degraded, NO_INSTANCE);
+    assert!(world.expect(Degraded, NO_INSTANCE).is_failing());
     world.copy_to("n1", "db");
+    world.expect(Works, "has reached the application");
+}
+
+#[test]
+fn stopped_local_container_decides_the_scope() {
+    let with_stopped = |remote, local: &str| {
+        let mut world = project(remote);
+        let scopes = &mut world.observations.reports[0].stopped_scopes;
+        scopes.insert("shop/db".to_owned(), local.to_owned());
+        world
+    };
+    with_stopped("cluster", "host").expect(Fails, NO_INSTANCE);
+    with_stopped("host", "failover").expect(Works, "has reached the application");
+}
+
+#[test]
+fn unhealthy_local_container_still_receives_the_calls() {
+    let mut world = project("host");
+    world.copy_to("n1", "db");
+    world.fail_sidecar_port_check("db-proxy");
+    world.copy_to("n2", "web");
+    let found = world.explain_call();
+    let step = found
+        .steps
+        .iter()
+        .find(|step| step.kind == "scope")
+        .unwrap();
+    assert_eq!(step.verdict, StepVerdict::Warning, "{step:?}");
+    assert!(step.text.starts_with("web on n2"), "{step:?}");
+}
+
+#[test]
+fn published_port_is_mentioned_to_a_caller_on_another_host() {
+    let mut world = project("cluster");
+    let meta = &mut world.service("db").meta;
+    meta.insert(PUBLISHED_META.into(), "8080".into());
+    world.expect(
+        Degraded,
+        "calls from other hosts to its published port 8080",
+    );
+    world.succeeds(1_000);
     let found = world.expect(Works, "has reached the application");
-    assert!(found.steps.iter().any(|step| step.kind == "scope"));
+    assert!(found.steps.iter().any(|step| step.kind == "published_port"));
 }
 
 #[test]
@@ -90,10 +131,16 @@ fn successful_calls_outweigh_the_scope_unless_they_may_predate_a_stop() {
 
 #[test]
 fn closed_container_is_the_cause_although_another_host_has_an_instance() {
-    let mut world = project("host");
-    close(&mut world, "db");
-    let found = world.expect(Fails, "is closed: there is no label weft.alow");
-    assert_eq!(found.cause().unwrap().reason, "container.closed");
+    for scope in ["host", "failover", "cluster"] {
+        let mut world = project(scope);
+        close(&mut world, "shop/db");
+        let found = world.expect(Fails, "is closed: there is no label weft.alow");
+        assert_eq!(found.cause().unwrap().reason, "container.closed");
+        let health = world.with_facts(|cluster| explain_health(cluster, "db"));
+        assert_eq!(health.verdict, Degraded, "{health:#?}");
+        close(&mut world, "mail/db");
+        assert!(!world.explain_call().summary.contains("closed"));
+    }
 }
 
 #[test]

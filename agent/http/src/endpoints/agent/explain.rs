@@ -12,6 +12,7 @@ use std::time::Duration;
 use weft_catalog::ReadTrace;
 use weft_catalog::acl::{AclAccess, AclResource};
 use weft_cluster::{ChangeQuery, ChangedKind, ReadConsistency, ReadError};
+use weft_config::definition::CONTAINER_META;
 use weft_explain::is_current;
 use weft_explain::{
     CallFacts, ClusterFacts, DnsFacts, DnsSubject, Explanation, KubernetesTarget, LockFacts,
@@ -92,7 +93,10 @@ pub(crate) async fn call(call: ApiCall) -> Result<ApiReply, ApiError> {
     // Wait for reports that reflect the current index, to avoid explaining a failure that the latest change has already
     // fixed.
     let index = call.api.deps.backend.state().index().get();
-    let possible_hosts = hosts_of_unregistered(&call, &[source, destination]);
+    // For registered services, only the closed containers on the caller's nodes matter, and these nodes report anyway.
+    let mut unregistered = vec![source.as_str(), destination];
+    unregistered.retain(|service| nodes_of(&call, &[service]).is_empty());
+    let possible_hosts = possible_container_hosts(&call, &unregistered);
     let is_complete = |seen: &v1::ObserveReply| {
         has_reports(seen, &nodes, index) && has_current_reports(seen, &possible_hosts)
     };
@@ -312,7 +316,7 @@ pub(crate) async fn health(call: ApiCall) -> Result<ApiReply, ApiError> {
     let has_leader = catch_up(&call).await?;
     // The agent on a failed node may still be sending reports, which can reveal the cause of the failure.
     let failed = failed_nodes_of(&call, &service);
-    let possible_hosts = hosts_of_unregistered(&call, &[&service]);
+    let possible_hosts = possible_container_hosts(&call, &[&service]);
     let observations = if failed.is_empty() && possible_hosts.is_empty() {
         v1::ObserveReply::default()
     } else {
@@ -447,16 +451,17 @@ fn nodes_of(call: &ApiCall, services: &[&str]) -> BTreeSet<String> {
         .collect()
 }
 
-/// Returns the lowercased names of all live nodes if one of `services` has no instance, because any agent may have closed
-/// a container of that service. Otherwise, returns no nodes.
-fn hosts_of_unregistered(call: &ApiCall, services: &[&str]) -> BTreeSet<String> {
+/// Returns the lowercased names of all live nodes if one of `services` has no instance or runs in containers, because any
+/// agent may have closed a container of that service. Otherwise, returns no nodes.
+fn possible_container_hosts(call: &ApiCall, services: &[&str]) -> BTreeSet<String> {
     let state = call.api.deps.backend.state();
     let trace = ReadTrace::off();
     let reader = state.read(&trace);
-    let is_registered = |service: &&str| {
-        reader.health_rows(service).next().is_some() || !nodes_of(call, &[service]).is_empty()
+    let runs_on_machines = |service: &&str| match reader.health_rows(service).next() {
+        Some(row) => !row.service.meta.contains_key(CONTAINER_META),
+        None => !nodes_of(call, &[service]).is_empty(),
     };
-    if services.iter().all(is_registered) {
+    if services.iter().all(runs_on_machines) {
         return BTreeSet::new();
     }
     let nodes = reader.nodes().rows.into_iter();
