@@ -84,10 +84,13 @@ fn requested_parts(node: &SelectedNode, query: &v1::ObserveRequest) -> v1::NodeR
     let report = &node.report;
     let tapped = node.tapped.iter();
     // A service's UDP traffic appears only in these rows, because datagrams are not counted in the time steps.
-    let service = query.traffic.as_ref().map_or("", |query| &query.service);
-    let calls = report.calls.iter().filter(|row| {
-        query.calls || (row.requests == 0 && row.source.eq_ignore_ascii_case(service))
-    });
+    let is_of_datagrams = |row: &v1::ObservedCalls| {
+        let traffic = query.traffic.as_ref();
+        row.requests == 0
+            && traffic.is_some_and(|traffic| row.source.eq_ignore_ascii_case(&traffic.service))
+    };
+    let calls = report.calls.iter();
+    let calls = calls.filter(|row| query.calls || is_of_datagrams(row));
     v1::NodeReport {
         node_name: report.node_name.clone(),
         version: report.version.clone(),
