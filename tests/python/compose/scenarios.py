@@ -209,7 +209,11 @@ def written_labels(host, report):
         report.check("a datagram with the final labels", last_result(results, "mail-resolver-1"), "mail-resolver-1")
         report.check("no service stays in audit mode", last_result(audited, []), [])
         summary = host.api.get("/agent/explain/call?source=smtp&destination=resolver")["Summary"]
-        report.check("explain knows the sender", summary.partition(": ")[2].split(",")[0], "smtp has sent UDP datagrams to resolver")
+        report.check(
+            "explain knows the sender",
+            summary.partition(": ")[2].split(",")[0],
+            "smtp has sent UDP datagrams to resolver",
+        )
         job = labelled.compose("run", "--rm", "cli", "stub", "call", "tcp", "db", "5432", check=False)
         report.check("a job in a profile calls its dependency", responder(labelled, job), "mail-db-1")
         labelled.start("admin")
