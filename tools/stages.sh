@@ -614,6 +614,8 @@ stage_pods() {
   as_root python3 -B -m tests.python.kubernetes "$WEFT" adoption
   as_root python3 -B -m tests.python.kubernetes "$WEFT" changes
   as_root python3 -B -m tests.python.kubernetes "$WEFT" gateways
+  as_root python3 -B -m tests.python.kubernetes "$WEFT" egress
+  as_root python3 -B -m tests.python.kubernetes "$WEFT" clusters
   as_root python3 -B -m tests.python.kubernetes "$WEFT" gitops $LAST_RELEASE
   as_root python3 -B -m tests.python.kubernetes "$WEFT" liveness
   upgrade_kubernetes_from $LAST_RELEASE

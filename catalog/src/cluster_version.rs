@@ -11,8 +11,8 @@
 /// - Version 6 adds the cluster CA, prepared queries that target a peer, allowed client networks, migration from
 ///   Consul, namespaces, reassignment of a service's former virtual address, group join tokens, and machine records.
 /// - Version 7 adds credentials in revocation records, leaf certificate records, additional namespaces in join tokens,
-///   Docker hosts with their grants of namespaces, ACME certificate profiles, and unauthenticated sources of
-///   intentions.
+///   Docker hosts with their grants of namespaces, ACME certificate profiles, unauthenticated sources of intentions,
+///   and weights in TCP routes.
 ///
 /// To add a command, increment this number and set the command's version in `required_cluster_version`.
 ///

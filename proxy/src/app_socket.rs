@@ -161,8 +161,7 @@ impl AppSocket {
             Self::Tls(stream) => SockRef::from(stream.0.io()),
             Self::Replayed(replayed) => return replayed.connection.has_unread_input(),
         };
-        let peeked = socket.peek(&mut [MaybeUninit::uninit()]);
-        !peeked.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+        is_readable(&socket)
     }
 
     /// Writes as much of `parts` as possible without blocking. Always returns `WouldBlock` for TLS connections, because
@@ -272,4 +271,10 @@ impl AsyncWrite for AppSocket {
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.get_mut().poll_finish(cx).map(Ok)
     }
+}
+
+/// Returns `true` if the next read would return data, EOF or an error instead of blocking.
+pub(crate) fn is_readable(socket: &SockRef<'_>) -> bool {
+    let peeked = socket.peek(&mut [MaybeUninit::uninit()]);
+    !peeked.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
 }

@@ -3,8 +3,10 @@
 //! It contains ready-to-use TLS settings, and shares unchanged parts with the previous configuration through `Arc`s.
 //! This module does not read the catalog, certificate files or the clock.
 
+mod backend;
 mod external;
 mod gateway;
+mod gateway_pods;
 mod passthrough;
 mod ports;
 
@@ -45,8 +47,10 @@ pub use crate::plan::PlaintextPolicy;
 use crate::plan::{ContainerPlan, ExposedPathPlan, FormerAddress, PodPlan};
 use crate::tls::ServiceIdentity;
 
+pub use self::backend::GatewayBackend;
 pub use self::external::{ExternalService, ExternalTls};
 pub use self::gateway::{GatewayListener, GatewayListeners, GatewayPort, HostMismatch};
+pub use self::gateway_pods::GatewayPods;
 pub use self::passthrough::{PassthroughGateway, PassthroughRoute};
 
 /// Configuration of all proxies on a node.
@@ -62,6 +66,7 @@ pub struct RunningConfig {
     pub taps: Arc<[ActiveTap]>,
     /// Policy for traffic to hosts outside the mesh, or `None` if no policy has been received.
     pub egress: Option<Arc<EgressPolicy>>,
+    pub gateway_pods: Arc<GatewayPods>,
 }
 
 impl RunningConfig {
@@ -334,8 +339,7 @@ pub struct OutboundListener {
     pub destination: Arc<str>,
     /// Address at which the local application reaches the upstream.
     pub bind: TcpOrUnixAddress,
-    /// Groups of targets. TCP connections always use the first branch. HTTP requests use the first branch unless a
-    /// route selects a different branch.
+    /// Groups of targets. The first branch is used unless a route selects a different branch.
     pub branches: Vec<UpstreamBranch>,
     /// HTTP routes. The first route that matches a request applies. If there are no routes, all requests use the first
     /// branch.
@@ -473,9 +477,17 @@ pub struct UpstreamTarget {
     pub is_outside_mesh: bool,
     /// The peered cluster that hosts the service, or `None` for the local cluster.
     pub peer: Option<Arc<str>>,
+    /// Set for a gateway's backend that needs TLS or HTTP/2.
+    pub backend: Option<Arc<GatewayBackend>>,
 }
 
 impl UpstreamTarget {
+    /// Returns `true` if a connection without a tunnel uses HTTP/2. `http` are the settings of the target's upstream.
+    pub(crate) fn uses_http2(&self, http: &HttpSettings) -> bool {
+        let of_backend = self.backend.as_ref().map(|backend| backend.plan.uses_http2);
+        of_backend.unwrap_or(http.uses_http2)
+    }
+
     /// Returns the SNI for `endpoint`. For an endpoint behind a mesh gateway, the SNI also identifies the instance.
     #[must_use]
     pub fn server_name_of(&self, endpoint: &Endpoint) -> ServerName<'static> {

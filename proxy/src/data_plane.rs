@@ -25,7 +25,7 @@ use self::endpoint_states::EndpointStates;
 use self::rate_states::RateStates;
 use self::service::AppliedService;
 use self::trust::ActiveTrust;
-use crate::config::{MeshService, RunningConfig};
+use crate::config::{GatewayPods, MeshService, RunningConfig};
 use crate::control;
 use crate::egress::{EgressPlan, EgressPolicy, OpenOutsideCalls};
 use crate::observe::access_log::line_queue::LineQueue;
@@ -191,6 +191,11 @@ impl DataPlane {
         let same = last.filter(|last| ActiveTap::are_of(last, taps)).cloned();
         let egress = self.egress_policy(snapshot.egress.as_ref());
         let passthroughs = self.passthroughs(snapshot);
+        let last_pods = self
+            .last_config
+            .as_ref()
+            .map(|(_, last)| &last.gateway_pods);
+        let gateway_pods = GatewayPods::new(&snapshot.gateway_pods, last_pods);
         if let Some((under, last)) = &self.last_config
             && same.is_some()
             && *under == round
@@ -198,6 +203,7 @@ impl DataPlane {
             && last.egress.as_ref().map(Arc::as_ptr) == egress.as_ref().map(Arc::as_ptr)
             && are_same(&last.services, &services)
             && are_same(&last.passthroughs, &passthroughs)
+            && Arc::ptr_eq(&last.gateway_pods, &gateway_pods)
         {
             return last.clone();
         }
@@ -207,6 +213,7 @@ impl DataPlane {
             passthroughs,
             taps: same.unwrap_or_else(|| ActiveTap::new(taps)),
             egress,
+            gateway_pods,
         });
         self.last_config = Some((round, config.clone()));
         config
@@ -281,7 +288,9 @@ impl DataPlane {
         let Some(trusted) = &self.trusted else {
             return Ok(());
         };
-        let is_idle = config.services.is_empty() && config.passthroughs.is_empty();
+        let is_idle = config.services.is_empty()
+            && config.passthroughs.is_empty()
+            && config.gateway_pods.plan.pods.is_empty();
         if !self.shards.is_empty() || is_idle {
             return Ok(());
         }

@@ -7,6 +7,7 @@
 //!
 //! See the Consul docs, "API gateway" and "Ingress gateway".
 
+mod backends;
 mod certificate_files;
 mod certificates;
 mod filters;
@@ -375,8 +376,12 @@ fn refusing_services(known: &GatewayInputs<'_>, reader: &GatewayReader<'_>) -> V
     let services: BTreeSet<&str> = endpoints
         .keys()
         .filter(|target| target.place == ClusterPlace::Local)
-        .filter(|target| known.catalog.outside_backend(target).is_none())
-        .map(|target| target.service.as_str())
+        .filter_map(
+            |target| match known.catalog.pods.gateway_backend(&target.service) {
+                Some(backend) => backend.port.mesh_service.as_deref(),
+                None => Some(target.service.as_str()),
+            },
+        )
         .collect();
     let refuses = |service: &&str| {
         let mut intentions = known.catalog.intentions(service);

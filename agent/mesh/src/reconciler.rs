@@ -6,6 +6,7 @@
 
 mod compilation;
 mod container_http;
+mod gateway_pods;
 mod gateways;
 mod inheritance;
 mod other_clusters;

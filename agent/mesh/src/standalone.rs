@@ -470,6 +470,7 @@ impl StandaloneProxy {
             trust: self.trust.clone(),
             services: vec![Arc::new(plan)],
             taps: Arc::default(),
+            gateway_pods: Default::default(),
             egress: None,
             peers: Vec::new(),
         };

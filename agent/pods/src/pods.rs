@@ -3,7 +3,7 @@
 //! Performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -18,7 +18,8 @@ use weft_local::{LocalService, NodePods};
 use weft_pod_records::node_files::PodSandbox;
 use weft_pod_records::routing::ClusterRouting;
 use weft_pod_records::{
-    ClusterAddresses, ClusterSettings, MeshPod, NodeRevisions, POD_META, PodRecord, PodService,
+    ClusterAddresses, ClusterSettings, GATEWAY_PORT, GatewayKind, MeshPod, NodeRevisions, POD_META,
+    PodRecord, PodService,
 };
 use weft_proto::service_name::ServiceName;
 
@@ -228,9 +229,14 @@ fn registrations(name: &str, mesh: &MeshPod, service: &PodService, pod: &PodOrig
     let namespace = key.namespace();
     let own = key.name();
     if mesh.is_gateway {
-        let config = json!({"builtin_proxy": true, "bind_address": "0.0.0.0"});
+        let (bind, port) = match mesh.gateway_kind {
+            GatewayKind::Api => (Ipv4Addr::UNSPECIFIED.into(), CALLERS_PORT),
+            GatewayKind::Mesh | GatewayKind::Terminating => (pod.address, GATEWAY_PORT),
+        };
+        let config = json!({"builtin_proxy": true, "bind_address": bind});
+        let kind = mesh.gateway_kind.service_kind();
         return vec![
-            json!({"Kind": "api-gateway", "Namespace": namespace, "ID": service.id, "Name": own, "Address": pod.address, "Port": CALLERS_PORT, "Proxy": {"Config": config}}),
+            json!({"Kind": kind, "Namespace": namespace, "ID": service.id, "Name": own, "Address": pod.address, "Port": port, "Proxy": {"Config": config}}),
         ];
     }
     let ports: Vec<_> = service
@@ -267,8 +273,6 @@ fn registrations(name: &str, mesh: &MeshPod, service: &PodService, pod: &PodOrig
 
 #[cfg(test)]
 mod tests {
-    use std::net::Ipv4Addr;
-
     use super::*;
 
     const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 244, 1, 7);

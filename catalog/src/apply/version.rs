@@ -150,8 +150,8 @@ fn has_fields_of_version_7(command: &Command) -> bool {
             .iter()
             .any(|policy| TEMPLATES_OF_VERSION_7.contains(&policy.template_name.as_str())),
         Command::Namespace(command) => command.namespace.iter().any(|row| !row.hosts.is_empty()),
-        Command::ConfigEntry(command) => sets_unauthenticated_sources(command),
-        Command::ConfigEntries(batch) => batch.changes.iter().any(sets_unauthenticated_sources),
+        Command::ConfigEntry(command) => is_entry_of_version_7(command),
+        Command::ConfigEntries(batch) => batch.changes.iter().any(is_entry_of_version_7),
         Command::RevokeNode(revoke) => !revoke.datacenter.is_empty(),
         Command::RestoreCommit(commit) => !commit.datacenter.is_empty(),
         Command::JoinToken(v1::JoinTokenCommand {
@@ -310,6 +310,16 @@ fn references_namespace(json: &str) -> bool {
 pub(super) fn has_namespace_rules(policy: &v1::AclPolicy) -> bool {
     let mut rules = policy.parsed.iter();
     rules.any(|rule| rule.resource() == v1::AclRuleResource::NamespacedService)
+}
+
+fn is_entry_of_version_7(command: &v1::ConfigEntryCommand) -> bool {
+    sets_unauthenticated_sources(command) || sets_tcp_weights(command)
+}
+
+/// Gateways of older versions would send all connections to the first service.
+fn sets_tcp_weights(command: &v1::ConfigEntryCommand) -> bool {
+    let mut entries = command.entry.iter();
+    entries.any(|entry| entry.kind == "tcp-route" && entry.json.contains("\"Weight\":"))
 }
 
 /// Older servers would delete such an entry together with its last authenticated source.

@@ -349,7 +349,7 @@ fn tcp_rule(name: &str, route: &TcpRoute, defaults: &ServiceLimits) -> BoundRule
         let limits = limits.or(defaults);
         BoundService {
             name: service.name.clone(),
-            weight: 1,
+            weight: service.weight.unwrap_or(1),
             limits: limits.limits,
             passive_health_check: limits.passive_health_check,
             ..BoundService::default()

@@ -177,6 +177,28 @@ fn acme_state_is_stored_separately_from_config_entry() {
 }
 
 #[test]
+fn weight_in_tcp_route_requires_cluster_version_7() {
+    let needs_version_7 = |kind: &str, json: &str| {
+        let command = Command::ConfigEntry(v1::ConfigEntryCommand {
+            entry: Some(v1::ConfigEntry {
+                kind: kind.to_owned(),
+                json: json.to_owned(),
+                ..v1::ConfigEntry::default()
+            }),
+            ..v1::ConfigEntryCommand::default()
+        });
+        weft_catalog::required_cluster_version(&command) == 7
+    };
+    let weighted = r#"{"Services":[{"Name":"a","Weight":2}]}"#;
+    assert!(needs_version_7("tcp-route", weighted));
+    assert!(!needs_version_7(
+        "tcp-route",
+        r#"{"Services":[{"Name":"a"}]}"#
+    ));
+    assert!(!needs_version_7("http-route", weighted));
+}
+
+#[test]
 fn acme_profile_requires_cluster_version_7() {
     let default_profile = || Some(String::new());
     for (of_order, of_certificate, expected) in [

@@ -103,8 +103,43 @@ snapshots:
   keep: 14
   resources: {}
 
-# Serve the Gateways of the class `weft`. For that the controller may read all Secrets, and create Deployments and Services.
+# Serve the Gateways of the class `weft`. For that the controller may read all Secrets and ConfigMaps, and create Deployments and Services.
 gatewayApi: true
+
+# Carries calls between this cluster and its peers. See docs/src/how-to/kubernetes-clusters.md.
+meshGateway:
+  enabled: false
+  replicas: 2
+  service:
+    # LoadBalancer, NodePort or ClusterIP.
+    type: LoadBalancer
+    port: 443
+    # 0: Kubernetes chooses.
+    nodePort: 0
+    annotations: {}
+    loadBalancerClass: ""
+    loadBalancerSourceRanges: []
+  # The address at which other clusters reach the gateway. Empty or 0: that of the Service.
+  wanAddress: {host: "", port: 0}
+  # podLabels and podAnnotations are also accepted here.
+  resources: {requests: {cpu: 10m, memory: 16Mi}}
+  nodeSelector: {}
+  tolerations: []
+  # Empty: on different nodes and in different zones, where possible.
+  affinity: {}
+  topologySpreadConstraints: []
+  priorityClassName: ""
+
+# Carry calls to services outside the mesh. See docs/src/how-to/kubernetes-egress.md.
+terminatingGateways:
+  enabled: false
+  # Each item has the name of a TerminatingGateway resource, and may override the defaults.
+  gateways: [{name: terminating-gateway}]
+  # Accepts the pod settings of meshGateway, from resources to priorityClassName.
+  defaults:
+    replicas: 2
+  # Secrets in weft's namespace with CA or client certificates. The agents of all nodes mount them at /etc/weft/egress/NAME.
+  secrets: []
 
 sync:
   toWeft: false

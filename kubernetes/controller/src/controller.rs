@@ -4,12 +4,13 @@
 //! initial list.
 
 use std::net::Ipv4Addr;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use k8s_openapi::api::admissionregistration::v1::{
     MutatingWebhookConfiguration, ValidatingWebhookConfiguration,
 };
-use k8s_openapi::api::core::v1::{Namespace, Node, Pod, Secret, Service};
+use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Node, Pod, Secret, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
@@ -27,7 +28,8 @@ use crate::lease::ControllerLease;
 use crate::login::AgentLogins;
 use crate::objects::custom::{self, CONSUL_KINDS};
 use crate::objects::gateway_api::{
-    GatewayObjects, WatchedClass, WatchedGateway, WatchedGrant, WatchedRoute, WatchedTlsPolicy,
+    GatewayObjects, WatchedClass, WatchedConfigMap, WatchedGateway, WatchedGrant, WatchedRoute,
+    WatchedTlsPolicy,
 };
 use crate::objects::{ApiExtension, ClusterObjects, CustomObject, WatchedSecret, WatchedSlice};
 use crate::options::ControllerOptions;
@@ -170,7 +172,7 @@ impl ClusterController {
                 .collect(),
             resources: resources?.concat(),
             gateway_api: match &self.gateway_api {
-                Some(watches) => watches.objects()?,
+                Some(watches) => watches.objects(&self.context)?,
                 None => GatewayObjects::default(),
             },
             // API extensions only produce warnings, so planning does not wait for their watches.
@@ -255,6 +257,8 @@ struct GatewayWatches {
     routes: [WatchedKind<WatchedRoute>; 4],
     grants: WatchedKind<WatchedGrant>,
     tls_policies: WatchedKind<WatchedTlsPolicy>,
+    /// Started when the first BackendTLSPolicy needs it, because a cluster can have many large ConfigMaps.
+    config_maps: OnceLock<WatchedKind<WatchedConfigMap>>,
     parameters: WatchedKind<CustomObject>,
     writer: GatewayWriter,
 }
@@ -273,6 +277,7 @@ impl GatewayWatches {
             .map(|kind| watches.custom(kind)),
             grants: watches.custom(custom::REFERENCE_GRANT),
             tls_policies: watches.custom(custom::BACKEND_TLS_POLICY),
+            config_maps: OnceLock::new(),
             parameters: watches.custom(custom::GATEWAY_PARAMETERS),
             writer: GatewayWriter::new(
                 watches.built_in::<PodDisruptionBudget, _>(watcher::Config::default()),
@@ -280,7 +285,7 @@ impl GatewayWatches {
         }
     }
 
-    fn objects(&self) -> Option<GatewayObjects> {
+    fn objects(&self, context: &ControllerContext) -> Option<GatewayObjects> {
         let classes = self.classes.list()?;
         let gateways = self.gateways.list()?;
         let routes: Option<Vec<_>> = self.routes.iter().map(WatchedKind::list).collect();
@@ -290,13 +295,27 @@ impl GatewayWatches {
                 .any(|one| one.spec.infrastructure.parameters_ref.is_some());
         // Wait for the parameters only if they are used, because an earlier chart does not permit reading them.
         let parameters = self.parameters.list();
+        let tls_policies = self.tls_policies.list()?;
+        let config_maps = if tls_policies.is_empty() {
+            Vec::new()
+        } else {
+            let watches = ClusterWatches {
+                kube: &context.kube,
+                changed: &context.changed,
+            };
+            // Use small pages, because a single ConfigMap can be a megabyte in size.
+            let selection = watcher::Config::default().page_size(20);
+            let start = || watches.built_in::<ConfigMap, _>(selection);
+            self.config_maps.get_or_init(start).list()?
+        };
         Some(GatewayObjects {
             parameters: parameters.or_else(|| (!needs_parameters).then(Vec::new))?,
             classes,
             gateways,
             routes: routes?.concat(),
             grants: self.grants.list()?,
-            tls_policies: self.tls_policies.list()?,
+            tls_policies,
+            config_maps,
             rejections: self.writer.rejections(),
             ..GatewayObjects::default()
         })

@@ -150,6 +150,11 @@ impl WatchedPod {
             .iter()
             .any(|condition| condition.r#type == "Ready" && condition.status == "True")
     }
+
+    /// Returns whether the pod is ready and not terminating.
+    pub(crate) fn is_serving(&self) -> bool {
+        self.is_ready() && self.metadata.deletion_timestamp.is_none()
+    }
 }
 
 fields!(WatchedService {

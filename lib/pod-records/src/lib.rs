@@ -13,12 +13,15 @@ pub mod routing;
 
 pub use cluster::{AddressPort, ClusterAddresses, ClusterKeys, ClusterSettings};
 pub use pod::{
-    CaptureExceptions, LoopbackUpstream, MeshPod, PodPort, PodRecord, PodService, PortProtocol,
+    CaptureExceptions, GatewayKind, LoopbackUpstream, MeshPod, PodPort, PodRecord, PodService,
+    PortProtocol,
 };
 pub use revisions::NodeRevisions;
 
 /// The port inside a pod to which inbound connections are redirected.
 pub const CALLERS_PORT: u16 = 15_006;
+/// The port at which a mesh gateway or a terminating gateway listens in its pod.
+pub const GATEWAY_PORT: u16 = 8_443;
 /// Instance metadata key for the name of the instance's pod.
 pub const POD_META: &str = "pod-name";
 /// Instance metadata key for the Kubernetes namespace of the instance's pod.

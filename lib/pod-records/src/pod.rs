@@ -84,9 +84,11 @@ pub struct MeshPod {
     pub services: Vec<PodService>,
     /// Whether the pod also accepts clients without a mesh certificate.
     pub is_permissive: bool,
-    /// Whether the pod belongs to an API gateway. The gateway listens in the pod's network namespace, and the pod's
-    /// traffic is not captured.
+    /// Whether the pod belongs to a gateway. The gateway listens in the pod's network namespace, and the pod's traffic
+    /// is not captured.
     pub is_gateway: bool,
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub gateway_kind: GatewayKind,
     /// Whether the pod has left the mesh. New connections bypass its proxy, which still carries the open connections.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_draining: bool,
@@ -126,6 +128,27 @@ impl MeshPod {
             ));
         }
         mesh
+    }
+}
+
+/// The kind of gateway that a pod belongs to.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum GatewayKind {
+    #[default]
+    Api,
+    Mesh,
+    Terminating,
+}
+
+impl GatewayKind {
+    /// Returns the kind of the gateway's instances in the catalog.
+    #[must_use]
+    pub const fn service_kind(self) -> &'static str {
+        match self {
+            Self::Api => "api-gateway",
+            Self::Mesh => "mesh-gateway",
+            Self::Terminating => "terminating-gateway",
+        }
     }
 }
 

@@ -22,6 +22,9 @@ pub struct ClusterRouting {
     pub services: BTreeMap<String, RoutedService>,
     /// The pods in the mesh, and any other endpoints of Services in the mesh.
     pub pods: Vec<RoutedPod>,
+    /// The addresses of terminating mesh gateway pods that no longer accept connections.
+    #[serde(skip_serializing_if = "is_default")]
+    pub draining_gateways: Vec<IpAddr>,
 }
 
 impl ClusterRouting {
@@ -29,6 +32,7 @@ impl ClusterRouting {
         self.nodes.extend(part.nodes);
         self.services.extend(part.services);
         self.pods.extend(part.pods);
+        self.draining_gateways.extend(part.draining_gateways);
     }
 }
 
@@ -71,6 +75,29 @@ pub struct RoutedPort {
     pub named_port: String,
     #[serde(skip_serializing_if = "is_default")]
     pub protocol: PortProtocol,
+    /// For a backend of Gateways, the TLS that gateways originate.
+    #[serde(skip_serializing_if = "is_default")]
+    pub tls: Option<Box<BackendTls>>,
+    /// For a backend of Gateways whose pods are in the mesh, the namespace-qualified service name of those pods.
+    #[serde(skip_serializing_if = "is_default")]
+    pub mesh_service: Option<String>,
+}
+
+/// The settings of a BackendTLSPolicy.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct BackendTls {
+    /// The reason why the policy is invalid. If set, the backend is not called.
+    #[serde(skip_serializing_if = "is_default")]
+    pub refusal: Option<String>,
+    /// The PEM certificates of the trusted CAs, or `None` for the system's CAs.
+    pub authorities: Option<String>,
+    /// The server name (SNI). Unless `hostnames` or `uris` has items, the certificate must be valid for this name.
+    pub server_name: String,
+    #[serde(skip_serializing_if = "is_default")]
+    pub hostnames: Vec<String>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub uris: Vec<String>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -99,6 +99,7 @@ pub(super) fn run(dir: &Path, listen: SocketAddr, endpoint: SocketAddr) {
         trust: Some(trust(dir)),
         services: vec![Arc::new(service)],
         taps: Arc::default(),
+        gateway_pods: Default::default(),
         egress: None,
         peers: Vec::new(),
     };

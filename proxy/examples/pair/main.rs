@@ -152,6 +152,7 @@ fn endpoint_branch(service: &str, endpoint: SocketAddr) -> BranchPlan {
             policy: BalancingPolicy::LeastLoad,
             outlier: OutlierDetection::default(),
             is_outside_mesh: false,
+            backend: None,
             peer: None,
         }],
         connect_timeout: Duration::from_secs(5),
@@ -294,6 +295,7 @@ impl Material {
                 OutlierDetection::default(),
             ),
             is_outside_mesh: false,
+            backend: None,
             peer: None,
         };
         let bind = TcpOrUnixAddress::Tcp(listen.parse().unwrap());
@@ -318,6 +320,7 @@ fn serve(dir: &str, services: impl Fn(&Material) -> Vec<Arc<MeshService>>) {
         services: services(&material),
         passthroughs: Vec::new(),
         taps: Arc::default(),
+        gateway_pods: Default::default(),
         egress: None,
     };
     let shard = ShardHandle::start(0, &tls, Arc::new(SystemClock::new()), 1).unwrap();
@@ -378,6 +381,7 @@ fn many(dir: &str, first: SocketAddr, count: u16, endpoints: &[&str]) {
             trust: Some(trust.clone()),
             services: vec![Arc::new(service)],
             taps: Arc::default(),
+            gateway_pods: Default::default(),
             egress: None,
             peers: Vec::new(),
         };

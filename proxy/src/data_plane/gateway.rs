@@ -342,6 +342,7 @@ mod tests {
                 policy: BalancingPolicy::LeastLoad,
                 outlier: OutlierDetection::default(),
                 is_outside_mesh: false,
+                backend: None,
                 peer: None,
             }],
             limits: BranchLimits {

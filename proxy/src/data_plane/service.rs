@@ -15,8 +15,8 @@ use super::trust::called_peers;
 use super::{DataPlane, SnapshotFault, gateway};
 use crate::balance::EndpointBalancer;
 use crate::config::{
-    CaptureListener, CapturedContainer, ConcurrencyLimit, GatewayPort, InboundListener,
-    MeshService, OutboundListener, UpstreamBranch, UpstreamTarget,
+    CaptureListener, CapturedContainer, ConcurrencyLimit, GatewayBackend, GatewayPort,
+    InboundListener, MeshService, OutboundListener, UpstreamBranch, UpstreamTarget,
 };
 use crate::filter::authorize::RequestAuthorizer;
 use crate::filter::rate::RequestRateLimit;
@@ -24,7 +24,8 @@ use crate::jwt::RequestTokenVerifier;
 use crate::observe::access_log::AccessLog;
 use crate::observe::trace::RequestTracer;
 use crate::plan::{
-    BranchPlan, ContainerPlan, InboundPlan, LeafPlan, ServicePlan, TargetPlan, UpstreamPlan,
+    BackendPlan, BranchPlan, ContainerPlan, InboundPlan, LeafPlan, ServicePlan, TargetPlan,
+    UpstreamPlan,
 };
 use crate::tls::{PreparedLeaf, ProxyTls, PublicTls, ServiceIdentity};
 use crate::wire::PORT_BYTES_MAX;
@@ -341,7 +342,7 @@ impl DataPlane {
         let endpoints = self
             .endpoints
             .endpoints(plan, before.map_or(&[], |was| was.balancer.endpoints()));
-        Ok(UpstreamTarget {
+        let mut target = UpstreamTarget {
             service: plan.service.clone(),
             port: plan.port.as_deref().map(Arc::from),
             server_name,
@@ -349,7 +350,40 @@ impl DataPlane {
             balancer: EndpointBalancer::new(endpoints, plan.policy, plan.outlier),
             is_outside_mesh: plan.is_outside_mesh,
             peer: plan.peer.clone(),
-        })
+            backend: None,
+        };
+        if let Some(backend) = &plan.backend {
+            self.set_backend(&mut target, backend, before)
+                .map_err(|why| {
+                    let detail = format!("TLS to {}: {why}", plan.service);
+                    SnapshotFault::of(&service.id, "egress.tls", &detail)
+                })?;
+        }
+        Ok(target)
+    }
+
+    /// Configures `target` as a gateway's backend. `before` is the same target in the previous configuration.
+    fn set_backend(
+        &mut self,
+        target: &mut UpstreamTarget,
+        plan: &Arc<BackendPlan>,
+        before: Option<&UpstreamTarget>,
+    ) -> Result<(), rustls::Error> {
+        let is_same =
+            |was: &&UpstreamTarget| was.backend.as_ref().is_some_and(|own| own.plan == *plan);
+        if let Some(same) = before.filter(is_same) {
+            target.client = same.client.clone();
+            target.backend.clone_from(&same.backend);
+            return Ok(());
+        }
+        let backend = GatewayBackend::new(plan, &mut self.external_authorities)?;
+        target.backend = Some(Arc::new(backend));
+        // The client configuration identifies pooled connections, so a copy keeps connections that were verified with
+        // other settings from being reused. Without ALPN, the destination's proxy forwards the bytes unchanged.
+        let mut client = ClientConfig::clone(&target.client);
+        client.alpn_protocols.clear();
+        target.client = Arc::new(client);
+        Ok(())
     }
 }
 

@@ -4,11 +4,13 @@
 //! and sent to another process. [`data_plane`](crate::data_plane) builds the runtime [`config`](crate::config) from
 //! them.
 
+mod backend;
 mod container;
 mod endpoint;
 mod exposed;
 pub mod external;
 pub mod gateway;
+mod gateway_pods;
 pub mod passthrough;
 mod upstream;
 
@@ -43,9 +45,11 @@ use crate::plan::external::ExternalServicePlan;
 use crate::plan::gateway::GatewayPortPlan;
 use crate::plan::passthrough::PassthroughPlan;
 
+pub use self::backend::{BackendPlan, BackendTlsPlan};
 pub use self::container::{ContainerPlan, FormerAddress, PodPlan, ProjectPlan};
 pub use self::endpoint::{EndpointPlan, EndpointSet};
 pub use self::exposed::ExposedPathPlan;
+pub use self::gateway_pods::{GatewayPodPlan, GatewayPodsPlan};
 pub use self::upstream::{BranchLimits, BranchPlan, TargetPlan, UpstreamPlan, is_server_name};
 pub use crate::filter::redirect::RouteResponse;
 pub use crate::http::route::{RoutePlan, SplitPlan};
@@ -65,6 +69,7 @@ pub struct ProxySnapshot {
     pub egress: Option<Arc<EgressPlan>>,
     /// Peered clusters that this node's services call or are called by.
     pub peers: Vec<Arc<PeerTrustPlan>>,
+    pub gateway_pods: GatewayPodsPlan,
 }
 
 impl ProxySnapshot {
@@ -508,8 +513,11 @@ impl From<&ProxySnapshot> for control::SnapshotMessage {
         let mut services: Vec<_> = services
             .map(|plan| control::ServiceMessage::from(&**plan))
             .collect();
+        let GatewayPodsPlan { pods, draining } = &snapshot.gateway_pods;
         Self {
             index: snapshot.index,
+            gateway_pods: pods.iter().map(Into::into).collect(),
+            draining_gateways: draining.iter().map(ToString::to_string).collect(),
             trust: snapshot.trust.as_deref().map(control::TrustMessage::from),
             external_authorities: list_authorities(snapshot, &mut services),
             services,
@@ -545,6 +553,10 @@ impl TryFrom<control::SnapshotMessage> for ProxySnapshot {
                 .map(Arc::new),
             services: services.collect::<io::Result<_>>()?,
             taps: message.taps.into(),
+            gateway_pods: GatewayPodsPlan::from_messages(
+                message.gateway_pods,
+                &message.draining_gateways,
+            )?,
             egress: message
                 .egress
                 .map(EgressPlan::try_from)

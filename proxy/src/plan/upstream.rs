@@ -7,6 +7,7 @@ use std::time::Duration;
 use rustls_pki_types::ServerName;
 use weft_identity::ca::SpiffeId;
 
+use super::backend::BackendPlan;
 use super::endpoint::{EndpointPlan, EndpointSet};
 use crate::address::{TcpOrUnixAddress, address_from_message};
 use crate::balance::{BalancingPolicy, OutlierDetection};
@@ -25,8 +26,8 @@ pub struct UpstreamPlan {
     pub name: Arc<str>,
     /// Address at which the local application reaches the upstream.
     pub bind: TcpOrUnixAddress,
-    /// Groups of targets. TCP connections use the first branch. HTTP requests also use the first branch unless a route
-    /// selects a different branch.
+    /// Groups of targets. The first branch is used unless a route selects a different branch. For TCP, only gateways
+    /// apply a route.
     pub branches: Vec<BranchPlan>,
     /// HTTP routes. The first matching route applies. If empty, all requests use the first branch.
     pub routes: Vec<RoutePlan>,
@@ -76,7 +77,7 @@ pub struct BranchPlan {
 /// same first target share these limits. Zero means unlimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BranchLimits {
-    /// Maximum number of concurrent requests.
+    /// Maximum number of concurrent requests, or of TCP connections.
     pub max_requests: u32,
     /// Maximum number of requests that wait for a connection.
     pub max_pending: u32,
@@ -101,6 +102,8 @@ pub struct TargetPlan {
     /// Peered cluster that the service belongs to, or `None` for the local cluster. A peer's endpoints are verified
     /// only against that peer's roots.
     pub peer: Option<Arc<str>>,
+    /// Set for a gateway's backend that needs TLS or HTTP/2. Such a target has no named port.
+    pub backend: Option<Arc<BackendPlan>>,
 }
 
 /// Returns `true` if `name` is a valid TLS server name (SNI). A [`TargetPlan`] with an invalid server name makes the
@@ -221,7 +224,9 @@ impl TryFrom<control::BranchMessage> for BranchPlan {
 impl From<&TargetPlan> for control::TargetMessage {
     fn from(plan: &TargetPlan) -> Self {
         let policy = POLICIES.iter().find(|(_, policy)| *policy == plan.policy);
-        let endpoints = plan.endpoints.iter().map(Into::into).collect();
+        let mut endpoints: Vec<_> = plan.endpoints.iter().map(Into::into).collect();
+        let backend = plan.backend.as_ref();
+        let backend = backend.map(|backend| backend.to_message(std::mem::take(&mut endpoints)));
         let (endpoints, named_port) = match plan.port.clone() {
             None => (endpoints, None),
             Some(name) => (Vec::new(), Some(control::NamedPort { name, endpoints })),
@@ -240,6 +245,7 @@ impl From<&TargetPlan> for control::TargetMessage {
             namespaced_expected: expected(false),
             endpoints,
             named_port,
+            backend,
             policy: policy.map_or("", |(word, _)| word).to_owned(),
             max_failures: plan.outlier.max_failures,
             enforced_percent: Some(plan.outlier.enforced_percent),
@@ -258,7 +264,10 @@ impl From<&TargetPlan> for control::TargetMessage {
 impl TryFrom<control::TargetMessage> for TargetPlan {
     type Error = io::Error;
 
-    fn try_from(message: control::TargetMessage) -> io::Result<Self> {
+    fn try_from(mut message: control::TargetMessage) -> io::Result<Self> {
+        if let Some(backend) = &mut message.backend {
+            message.endpoints = std::mem::take(&mut backend.endpoints);
+        }
         let policy = POLICIES.iter().find(|(word, _)| *word == message.policy);
         let (port, endpoints) = match message.named_port {
             None => (None, message.endpoints),
@@ -290,6 +299,7 @@ impl TryFrom<control::TargetMessage> for TargetPlan {
             },
             is_outside_mesh: message.is_outside_mesh,
             peer: message.peer.map(Arc::from),
+            backend: message.backend.map(|backend| Arc::new(backend.into())),
         })
     }
 }

@@ -164,6 +164,17 @@ fn snapshot() -> ProxySnapshot {
         }]
         .into(),
         egress: Some(Arc::new(egress())),
+        gateway_pods: crate::plan::GatewayPodsPlan {
+            pods: vec![crate::plan::GatewayPodPlan {
+                id: "out-1".into(),
+                is_terminating_gateway: true,
+                helper: "helper.sock".into(),
+                namespace: "netns/a".into(),
+                address: "192.0.2.7:8443".parse().unwrap(),
+                is_listening: true,
+            }],
+            draining: vec![[192, 0, 2, 8].into()],
+        },
     }
 }
 
@@ -210,6 +221,7 @@ fn target(policy: BalancingPolicy, here: Option<&str>) -> TargetPlan {
             interval: Duration::from_millis(3),
         },
         is_outside_mesh: here.is_some(),
+        backend: None,
         peer: here.map(|_| "east".into()),
     }
 }
@@ -260,7 +272,10 @@ fn snapshot_from_released_version_decodes_completely() {
     );
     assert_eq!(
         ProxySnapshot::try_from(released.unwrap()).unwrap(),
-        snapshot()
+        ProxySnapshot {
+            gateway_pods: crate::plan::GatewayPodsPlan::default(),
+            ..snapshot()
+        }
     );
 }
 

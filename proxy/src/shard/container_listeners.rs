@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv6Addr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -106,17 +106,48 @@ impl ContainerListeners {
                 // Do not listen until the egress policy is loaded, or external calls would be denied. The container's
                 // calls wait until capture starts.
                 None if config.egress.is_none() && service.gateway_ports.is_empty() => continue,
-                _ => self.listen(&service.id, &ports, &container.namespace, inherited),
+                _ => self.listen(Some(&service.id), &ports, &container.namespace, inherited),
             };
-            match sockets {
-                Ok(sockets) => _ = self.open.insert(namespace.clone(), (ports, sockets)),
-                Err(error) => failures.push(ListenerFailure {
-                    proxy: service.id.clone(),
-                    detail: format!("cannot listen in the container: {error}"),
-                }),
-            }
+            failures.extend(self.keep(&service.id, namespace, ports, sockets));
+        }
+        for (pod, namespace) in config
+            .gateway_pods
+            .iter()
+            .filter(|(pod, _)| pod.is_listening)
+        {
+            let role = if pod.is_terminating_gateway {
+                ListenerRole::Terminating(pod.id.clone())
+            } else {
+                ListenerRole::Passthrough(pod.id.clone())
+            };
+            let ports = vec![(pod.address, role)];
+            let sockets = match before.remove(&pod.namespace) {
+                Some((same, sockets)) if same == ports => Ok(sockets),
+                _ => self.listen(None, &ports, namespace, inherited),
+            };
+            failures.extend(self.keep(&pod.id, &pod.namespace, ports, sockets));
         }
         failures
+    }
+
+    /// Stores the sockets of the proxy `id`, or returns the failure to open them.
+    fn keep(
+        &mut self,
+        id: &Arc<str>,
+        namespace: &Path,
+        ports: ContainerPorts,
+        sockets: io::Result<Vec<ContainerSocket>>,
+    ) -> Option<ListenerFailure> {
+        match sockets {
+            Ok(sockets) => {
+                self.open.insert(namespace.to_owned(), (ports, sockets));
+                None
+            }
+            Err(error) => Some(ListenerFailure {
+                proxy: id.clone(),
+                detail: format!("cannot listen in the container: {error}"),
+            }),
+        }
     }
 
     pub(super) fn close(&mut self) {
@@ -138,9 +169,10 @@ impl ContainerListeners {
         })
     }
 
+    /// Opens `ports` in a namespace. `resolver` is the id of the proxy that answers the DNS queries there, if any.
     fn listen(
         &self,
-        id: &Arc<str>,
+        resolver: Option<&Arc<str>>,
         ports: &ContainerPorts,
         namespace: &NetworkNamespace,
         inherited: &mut Vec<PassedListener>,
@@ -192,7 +224,7 @@ impl ContainerListeners {
                 task: task.abort_handle(),
             });
         }
-        if self.answers_names {
+        if let Some(id) = resolver.filter(|_| self.answers_names) {
             let socket = Rc::new(UdpSocket::from_std(
                 open(ContainerPlan::NAMES, SocketKind::Udp4)?.into(),
             )?);

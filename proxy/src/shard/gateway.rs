@@ -18,6 +18,7 @@ use tokio::time::timeout;
 use weft_proto::traffic_names::UNKNOWN_DESTINATION;
 
 use super::handshakes::CLOSED_WITHOUT_HELLO;
+use super::outbound::ConnectionDestination;
 use super::recorder::ConnectionAddresses;
 use super::{ProxyShard, RefusalCause, acme_check, client_failure};
 use crate::app_socket::AppSocket;
@@ -95,7 +96,12 @@ impl ProxyShard {
         };
         match upstream {
             Some(upstream) => {
-                let pair = upstream.branch_pairs.first().cloned();
+                let split = upstream
+                    .routes
+                    .first()
+                    .and_then(|route| route.share(None, &mut *self.context.rng.borrow_mut()));
+                let branch = split.map_or(0, |split| split.branch);
+                let pair = upstream.branch_pairs.get(branch).cloned();
                 let pair = pair.unwrap_or_else(|| unknown_destination(&service));
                 let mut filters = upstream.routes.iter().flat_map(|route| &route.filters);
                 if !filters.all(|filters| filters.admits(Some(client.address.ip()))) {
@@ -107,7 +113,12 @@ impl ProxyShard {
                         .write_refusal(&service, &pair, &cause, false, ends);
                 }
                 let local = local.replay(received);
-                self.forward_connection(&service, upstream, &pair, ends, local, None)
+                let to = ConnectionDestination {
+                    outbound: upstream,
+                    branch,
+                    pair: &pair,
+                };
+                self.forward_connection(&service, to, ends, local, None)
                     .await;
             }
             None => {

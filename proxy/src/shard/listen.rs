@@ -428,9 +428,11 @@ fn v6_only_addresses(wanted: &BTreeMap<TcpOrUnixAddress, ListenerRole>) -> Vec<T
 /// Returns the listener roles that claim each address. More than one role for an address is a conflict.
 fn claims(config: &RunningConfig) -> BTreeMap<TcpOrUnixAddress, Vec<ListenerRole>> {
     let mut claims: BTreeMap<TcpOrUnixAddress, Vec<ListenerRole>> = BTreeMap::new();
+    let is_on_host = |gateway: &str| config.gateway_pods.find(gateway).is_none();
     for service in &config.services {
         let external = service.inbound.as_ref();
         let external = external.and_then(|inbound| inbound.external.as_ref());
+        let external = external.filter(|external| is_on_host(&external.gateway));
         for port in external.map_or(&[][..], |external| &external.ports) {
             let role = external.map(|external| ListenerRole::Terminating(external.gateway.clone()));
             let roles = claims.entry(TcpOrUnixAddress::Tcp(*port)).or_default();
@@ -486,7 +488,7 @@ fn claims(config: &RunningConfig) -> BTreeMap<TcpOrUnixAddress, Vec<ListenerRole
             claims.entry(address).or_default().push(role);
         }
     }
-    for gateway in &config.passthroughs {
+    for gateway in config.passthroughs.iter().filter(|one| is_on_host(&one.id)) {
         for port in &gateway.plan.ports {
             let role = ListenerRole::Passthrough(gateway.id.clone());
             let address = TcpOrUnixAddress::Tcp(*port);

@@ -143,7 +143,7 @@ impl RefusalCause {
     fn reset_reason(&self) -> ResetReason {
         match self.reason {
             "proxy.limit" => ResetReason::Limit,
-            "proxy.no_application" | connector::external::TLS_FAILED => ResetReason::NoApplication,
+            "proxy.no_application" | crate::tls::TLS_FAILED => ResetReason::NoApplication,
             NO_PORT => ResetReason::NoPort,
             NO_INTENTIONS => ResetReason::NoIntentions,
             "proxy.identity" => ResetReason::Identity,

@@ -419,7 +419,18 @@ impl OpenConnections {
         let reason = self
             .denial_reason(guard, &entry.caller)
             .or(is_replaced.then_some(ResetReason::Drained));
+        let draining = &config.gateway_pods.plan.draining;
+        let is_through_draining_gateway = || {
+            entry
+                .caller
+                .address
+                .is_some_and(|from| draining.contains(&from.ip()))
+        };
         match (reason, &entry.what) {
+            // The caller then opens a new tunnel, which passes through another gateway.
+            (None, IncomingHandle::Tunnel(tunnel)) if is_through_draining_gateway() => {
+                tunnel.drain(ResetReason::Drained);
+            }
             (None, _) => {}
             (Some(ResetReason::Identity), IncomingHandle::Tunnel(tunnel)) => {
                 tunnel.end(ResetReason::Identity)

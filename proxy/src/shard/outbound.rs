@@ -29,6 +29,16 @@ use crate::wire::ResetReason;
 /// Reason id: the service is outside the mesh, and none of its terminating gateways can be reached.
 pub(super) const NO_GATEWAY: &str = "egress.no_gateway";
 
+/// The upstream and the branch that a TCP connection is forwarded to.
+#[derive(Clone, Copy)]
+pub(super) struct ConnectionDestination<'a> {
+    pub(super) outbound: &'a OutboundListener,
+    /// An index into the upstream's branches.
+    pub(super) branch: usize,
+    /// Labels for metrics.
+    pub(super) pair: &'a ServicePair,
+}
+
 impl ProxyShard {
     /// Forwards a connection of `service` to an endpoint of `outbound`.
     pub(super) async fn call(
@@ -62,7 +72,12 @@ impl ProxyShard {
             local: Some(&outbound.bind),
             upstream: None,
         };
-        self.forward_connection(service, outbound, &pair, ends, local, call)
+        let to = ConnectionDestination {
+            outbound,
+            branch: 0,
+            pair: &pair,
+        };
+        self.forward_connection(service, to, ends, local, call)
             .await;
     }
 
@@ -93,23 +108,31 @@ impl ProxyShard {
         self.recorder.closed(service, &pair, &outcome, began, ends);
     }
 
-    /// Forwards a TCP connection to an endpoint of `outbound`, and records the result. `ends` contains the client's
-    /// address and the local listener address.
+    /// Forwards a TCP connection to an endpoint, and records the result. `ends` contains the client's address and the
+    /// local listener address.
     pub(super) async fn forward_connection(
         &self,
         service: &Arc<MeshService>,
-        outbound: &OutboundListener,
-        pair: &ServicePair,
+        to: ConnectionDestination<'_>,
         ends: ConnectionAddresses<'_>,
         mut local: AppSocket,
         call: Option<&ContainerCall>,
     ) {
+        let ConnectionDestination {
+            outbound,
+            branch,
+            pair,
+        } = to;
         let began = self.context.clock.monotonic();
         let refuse = |local: AppSocket, cause: &RefusalCause| {
             local.abort_on_close();
             self.recorder.refused(service, pair, cause, ends);
         };
-        let Some(_permit) = outbound.gate.try_acquire() else {
+        let of_branch = outbound
+            .branches
+            .get(branch)
+            .and_then(|one| one.gate.as_ref());
+        let Some(_permits) = outbound.gate.try_acquire_with(of_branch) else {
             return refuse(local, &RefusalCause::new("proxy.limit"));
         };
         let mut tried = Vec::new();
@@ -119,7 +142,7 @@ impl ProxyShard {
         let (outcome, endpoint) = loop {
             let reached = self
                 .connector
-                .connect_to_endpoint(service, outbound, call, &mut tried, &mut budget)
+                .connect_to_endpoint(service, outbound, branch, call, &mut tried, &mut budget)
                 .await;
             let ConnectedEndpoint {
                 connection,
@@ -189,6 +212,12 @@ impl ProxyShard {
         local: AppSocket,
         counter: ByteCounter,
     ) -> (ConnectionOutcome, Option<AppSocket>) {
+        let watched_relay = |idle_timeout| {
+            let relay_handle = RelayHandle::new(self.context.tick.clone());
+            let relay = OutgoingHandle::Relay(Rc::downgrade(&relay_handle), idle_timeout);
+            self.connections.watch_call(service, Some(outbound), relay);
+            relay_handle
+        };
         match connection {
             UpstreamConnection::Tunnel(tunnel) => match tunnel
                 .with_port(port, || tunnel.open(local))
@@ -212,22 +241,21 @@ impl ProxyShard {
                 }
             },
             UpstreamConnection::Direct(stream) => {
-                let relay_handle = RelayHandle::new(self.context.tick.clone());
-                let relay =
-                    OutgoingHandle::Relay(Rc::downgrade(&relay_handle), outbound.idle_timeout);
-                self.connections.watch_call(service, Some(outbound), relay);
+                let relay_handle = watched_relay(outbound.idle_timeout);
                 (
                     ConnectionRelay::new(local, *stream, relay_handle, counter).await,
                     None,
                 )
             }
+            UpstreamConnection::BackendTls(stream) => {
+                let relay_handle = watched_relay(outbound.idle_timeout);
+                // Box the relay, so that the tasks of all other connections do not grow.
+                let relaying =
+                    Box::pin(ConnectionRelay::new(local, *stream, relay_handle, counter));
+                (relaying.await, None)
+            }
             UpstreamConnection::Plaintext(stream) => {
-                let relay_handle = RelayHandle::new(self.context.tick.clone());
-                let relay = OutgoingHandle::Relay(
-                    Rc::downgrade(&relay_handle),
-                    outbound.stated_idle_timeout(),
-                );
-                self.connections.watch_call(service, Some(outbound), relay);
+                let relay_handle = watched_relay(outbound.stated_idle_timeout());
                 let relaying =
                     ConnectionRelay::new(local, AppSocket::from(stream), relay_handle, counter);
                 (relaying.await, None)

@@ -652,6 +652,7 @@ fn unix_socket_upstream_applies_configured_file_mode() {
                     OutlierDetection::default(),
                 ),
                 is_outside_mesh: false,
+                backend: None,
                 peer: None,
             };
             let bind = TcpOrUnixAddress::Unix(path.clone(), Some(mode));

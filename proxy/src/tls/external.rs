@@ -1,4 +1,4 @@
-//! TLS from a terminating gateway to services outside the mesh.
+//! TLS from a terminating gateway to services outside the mesh, and from an API gateway to its backends.
 //!
 //! Configures the trusted CAs and the gateway's client certificate for each service. Not used for connections between
 //! proxies.
@@ -8,10 +8,20 @@ use std::sync::Arc;
 use rustls::{ClientConfig, Error, RootCertStore};
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use tokio::net::TcpStream;
+use tokio_util::either::Either;
 use weft_identity::Secret;
-use weft_identity::tls::client_config;
+use weft_identity::tls::{AlternativeName, TrustedServers, client_config};
 
 use super::provider;
+use super::stream::DirectTlsStream;
+
+/// Reason id: the TLS handshake with an application failed, or its certificate has the wrong name.
+pub(crate) const TLS_FAILED: &str = "egress.tls";
+
+/// A TLS connection to a backend's application, either directly or inside the mesh's mutual TLS.
+pub(crate) type BackendTlsStream =
+    DirectTlsStream<Either<TcpStream, Box<DirectTlsStream<TcpStream>>>>;
 
 /// Cache of parsed CA bundles for external services. Many services may share one large bundle, which is parsed only
 /// once.
@@ -73,5 +83,19 @@ pub fn external_client(
     if uses_http2 {
         config.alpn_protocols = vec![b"h2".to_vec()];
     }
+    Ok(config)
+}
+
+/// Builds the client configuration for a gateway's backend. If `names` is empty, the server name is verified.
+pub(crate) fn backend_client(
+    authorities: Arc<RootCertStore>,
+    names: Vec<AlternativeName>,
+    uses_http2: bool,
+) -> Result<ClientConfig, Error> {
+    let verifier = TrustedServers::new(authorities.clone(), &provider()).accepting(names);
+    let mut config = external_client(authorities, None, uses_http2)?;
+    config
+        .dangerous()
+        .set_certificate_verifier(Arc::new(verifier));
     Ok(config)
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use weft_local::LocalService;
 use weft_proto::locality::of_node;
 use weft_proto::v1;
+use weft_proxy::plan::BackendPlan;
 
 use super::cluster_place::{CalledPeer, ClusterGateways};
 use super::located_endpoints::LocatedEndpoints;
@@ -51,9 +52,18 @@ pub(crate) struct KnownEndpoints {
     pub(crate) faults: Vec<ProxyProblem>,
     /// True if the peer's mesh gateways terminate the connection and route the requests themselves.
     pub(crate) is_routed: bool,
+    /// Set if the target is a gateway's backend that needs TLS or HTTP/2.
+    pub(crate) backend: Option<Arc<BackendPlan>>,
+    /// The service key that identifies the endpoints, if it differs from the target's service.
+    pub(crate) mesh_service: Option<String>,
 }
 
 impl KnownEndpoints {
+    /// Returns the key of the service whose proxies the endpoints are. `target` is the service of their target.
+    pub(crate) fn service<'a>(&'a self, target: &'a str) -> &'a str {
+        self.mesh_service.as_deref().unwrap_or(target)
+    }
+
     /// Creates an empty endpoint list that reports `problem` as the cause.
     pub(crate) fn without(problem: ProxyProblem) -> Self {
         Self {

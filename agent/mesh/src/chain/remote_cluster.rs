@@ -47,7 +47,7 @@ impl TargetIdentity {
         local_datacenter: &str,
         local_domain: Option<&TrustDomain>,
     ) -> Result<Option<Self>, SpiffeError> {
-        let service = target.service.as_str();
+        let service = known.service(&target.service);
         let datacenter = match &target.place {
             ClusterPlace::Local => local_datacenter,
             ClusterPlace::Datacenter(datacenter) => datacenter,
@@ -74,7 +74,7 @@ impl TargetIdentity {
         };
         Ok(Some(Self {
             expected: vec![SpiffeId::service(domain, datacenter, service)?],
-            server_name: server_name(target, datacenter, domain),
+            server_name: internal_server_name(service, &target.subset, datacenter, domain),
         }))
     }
 }

@@ -224,7 +224,7 @@ impl GatewayPortCompiler<'_> {
             .reader
             .host_chain(self.kind, &listener.protocol, &host.rules);
         let mut branches = self.branches(&mut chain);
-        self.apply_service_settings(host, &chain, &mut branches);
+        self.apply_service_settings(host, &chain, http, &mut branches);
         let mut routes = chain.routes;
         if http.is_some() {
             routes.push(RoutePlan {
@@ -234,9 +234,9 @@ impl GatewayPortCompiler<'_> {
         } else if let Some(rule) = host
             .rules
             .first()
-            .filter(|rule| !rule.filters.client_networks.is_empty())
+            .filter(|rule| routes.is_empty() && !rule.filters.client_networks.is_empty())
         {
-            // TCP connections are not routed, but the proxy still needs a route to apply the filters.
+            // Connections to a single service are not routed, but the proxy still needs a route to apply the filters.
             routes.push(RoutePlan {
                 filters: rule.filters.clone(),
                 ..RoutePlan::default()
@@ -247,17 +247,13 @@ impl GatewayPortCompiler<'_> {
             [service] => service.limits,
             _ => BoundLimits::default(),
         };
-        let max_connections = match http {
-            None => limits.max_connections,
-            Some(_) => limits.max_concurrent_requests,
-        };
         self.upstreams.push(UpstreamPlan {
             name: name.clone(),
             bind: TcpOrUnixAddress::Tcp(NO_LISTENER),
             branches,
             routes,
             idle_timeout: IDLE_TIMEOUT,
-            max_connections: limit_or(max_connections, CONNECTIONS_MAX),
+            max_connections: limit_or(concurrency_limit(limits, http), CONNECTIONS_MAX),
             max_pending: limit_or(limits.max_pending_requests, CONNECTIONS_MAX),
             http: http.map(proxy::upstream_http),
         });
@@ -324,6 +320,7 @@ impl GatewayPortCompiler<'_> {
         &mut self,
         host: &BoundHost,
         chain: &DiscoveryChain,
+        http: Option<HttpSettings>,
         branches: &mut [BranchPlan],
     ) {
         let services = services_of(host);
@@ -352,7 +349,7 @@ impl GatewayPortCompiler<'_> {
             if let Some(service) = service.filter(|_| services.len() > 1) {
                 limited.insert(service.name.as_str());
                 branch.limits = BranchLimits {
-                    max_requests: limit_or(service.limits.max_concurrent_requests, 0),
+                    max_requests: limit_or(concurrency_limit(service.limits, http), 0),
                     max_pending: limit_or(service.limits.max_pending_requests, 0),
                 };
             }
@@ -373,6 +370,14 @@ impl GatewayPortCompiler<'_> {
             }
         });
         self.problems.extend(ignored);
+    }
+}
+
+/// Returns the limit for connections on a TCP listener, or for requests on an HTTP listener.
+const fn concurrency_limit(limits: BoundLimits, http: Option<HttpSettings>) -> Option<u32> {
+    match http {
+        None => limits.max_connections,
+        Some(_) => limits.max_concurrent_requests,
     }
 }
 

@@ -15,8 +15,9 @@ use weft_proto::v1;
 use weft_proxy::plan::gateway::AcmeAnswersPlan;
 use weft_proxy::plan::{RoutePlan, SplitPlan};
 
+use super::backends;
 use super::certificates::{CertificateUse, GatewayCertificates, UsableCertificate, WantedKeys};
-use crate::chain::cluster_place::GatewayMode;
+use crate::chain::cluster_place::{ClusterPlace, GatewayMode};
 use crate::chain::endpoint_budget::{read_rule_endpoints, read_service_endpoints};
 use crate::chain::entries::{ALL_REQUESTS, is_http};
 use crate::chain::locality::KnownEndpoints;
@@ -124,7 +125,8 @@ impl<'a> GatewayReader<'a> {
         protocol: &str,
         rules: &[BoundRule],
     ) -> DiscoveryChain {
-        let has_own_routes = is_http(protocol) && kind == Kind::ApiGateway;
+        let has_weights = rules.iter().any(|rule| rule.services.len() > 1);
+        let has_own_routes = kind == Kind::ApiGateway && (is_http(protocol) || has_weights);
         let datacenter = &self.inputs.config.datacenter;
         let mut fetch = |kind: Kind, name: &str| self.entry(kind, name);
         let service = rules.first().and_then(|rule| rule.services.first());
@@ -160,8 +162,16 @@ impl<'a> GatewayReader<'a> {
     }
 
     fn read_endpoints(&self, target: &DiscoveryTarget) -> Option<KnownEndpoints> {
-        if let Some(outside) = self.inputs.outside_backend(target) {
-            return Some(outside);
+        let pods = &self.inputs.pods;
+        if target.place == ClusterPlace::Local
+            && let Some(backend) = pods.gateway_backend(&target.service)
+        {
+            let node = &self.inputs.config.node_name;
+            let found = backends::endpoints(pods, backend, node, self.certificates.files);
+            if found.is_none() {
+                self.note_unknown(backends::SYSTEM_AUTHORITIES.to_owned());
+            }
+            return found;
         }
         let found = self.inputs.endpoints(target, self.proxies);
         let found = found.and_then(|(at, mut endpoints)| {

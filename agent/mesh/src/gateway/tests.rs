@@ -260,6 +260,25 @@ async fn gateway_routes_apply_splitters_but_ignore_routers() {
 }
 
 #[tokio::test]
+async fn tcp_route_splits_connections_by_weight_and_limits_each_service() {
+    let mut cluster = TestCluster::new();
+    let listener = json!({"Name": "db", "Port": 5432, "Protocol": "tcp"});
+    cluster.write(json!({"Kind": "api-gateway", "Name": "edge", "Listeners": [listener]}));
+    let db = json!({"Name": "db", "Weight": 3, "Limits": {"MaxConnections": 7}});
+    let services = json!([db, {"Name": "next", "Weight": 1}]);
+    cluster.write(json!({"Kind": "tcp-route", "Name": "db", "Parents": [{"Name": "edge"}], "Services": services}));
+    cluster.compile("api-gateway");
+    assert_eq!(cluster.listeners(), ["10.0.0.9:5432 *:  75=db 25=next"]);
+    let branches = &cluster.before.as_ref().unwrap().upstreams[0].branches;
+    assert!(
+        branches
+            .iter()
+            .map(|one| one.limits.max_requests)
+            .eq([7, 0])
+    );
+}
+
+#[tokio::test]
 async fn limits_apply_per_service_when_host_has_several_services() {
     let mut cluster = TestCluster::new();
     cluster.write(json!({"Kind": "api-gateway", "Name": "edge", "Listeners": [

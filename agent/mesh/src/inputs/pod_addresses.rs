@@ -40,8 +40,8 @@ pub(crate) struct PodRoutes {
     /// Routes by destination address. Port 0 matches all ports that have no separate route.
     routes: BTreeMap<SocketAddr, AddressRoute>,
     node_ports: BTreeMap<u16, AddressRoute>,
-    /// The Kubernetes Services outside the mesh that gateway routes refer to, keyed by service name.
-    outside_backends: BTreeMap<String, ServiceRoute>,
+    /// The backends of gateway routes that are outside the mesh or need TLS, keyed by service name.
+    gateway_backends: BTreeMap<String, ServiceRoute>,
     mesh_ports: MeshPorts,
 }
 
@@ -168,10 +168,10 @@ impl PodRoutes {
                 port: port.clone(),
                 is_node_local,
             };
-            // The controller gives a backend outside the mesh no address, so that calls from pods are not affected, and
+            // The controller gives the backend of a gateway no address, so that calls from pods are not affected, and
             // a name with dots, which no Kubernetes workload in the mesh can have.
             if service.cluster_addresses.is_empty() && port.service.contains('.') {
-                self.outside_backends
+                self.gateway_backends
                     .insert(port.service.clone(), to_pods(false));
             }
             let route = |is_node_local| AddressRoute::Service(to_pods(is_node_local));
@@ -281,10 +281,14 @@ impl PodRoutes {
             .collect()
     }
 
-    /// Returns the endpoints that a gateway on `node` uses for a backend outside the mesh, or `None` if `service` is not
+    /// Returns the route of a gateway's backend that is outside the mesh or needs TLS, or `None` if `service` is not
     /// such a backend.
-    pub(crate) fn outside_backend(&self, service: &str, node: &str) -> Option<Vec<EndpointPlan>> {
-        let route = self.outside_backends.get(service)?;
+    pub(crate) fn gateway_backend(&self, service: &str) -> Option<&ServiceRoute> {
+        self.gateway_backends.get(service)
+    }
+
+    /// Returns the endpoints that a gateway on `node` uses for a route of [`Self::gateway_backend`].
+    pub(crate) fn backend_endpoints(&self, route: &ServiceRoute, node: &str) -> Vec<EndpointPlan> {
         let caller = ServiceCaller {
             node,
             uses_ipv4: true,
@@ -292,9 +296,9 @@ impl PodRoutes {
         };
         let ready = self.endpoints(route, &caller, PodReadiness::Ready);
         if ready.is_empty() {
-            return Some(self.endpoints(route, &caller, PodReadiness::Terminating));
+            return self.endpoints(route, &caller, PodReadiness::Terminating);
         }
-        Some(ready)
+        ready
     }
 
     /// Returns the service name of the Kubernetes Service that has an additional port with the service name `name`.

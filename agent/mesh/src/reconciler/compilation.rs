@@ -171,6 +171,7 @@ impl MeshReconciler {
             let registered = registered.map_or(&gateway.service, |local| &local.service);
             self.compile_terminating(registered, gateway, &catalog_data, &mut compiled);
         }
+        compiled.snapshot.gateway_pods = self.gateway_pods(services, &terminating, &compiled);
         self.trust_peers(&catalog_data, &mut compiled);
         self.add_envoy_problems(&mut compiled);
         compiled

@@ -125,6 +125,7 @@ fn target(service: &str, subset: &str, port: u16) -> TargetPlan {
         policy: BalancingPolicy::LeastLoad,
         outlier: OutlierDetection::default(),
         is_outside_mesh: false,
+        backend: None,
         peer: None,
     }
 }

@@ -22,9 +22,11 @@ form! {
 }
 
 form! {
-    /// The destination service of a TCP route.
+    /// A destination service of a TCP route.
     TcpService {
         name: String = "Name" always,
+        /// Weight relative to the route's other services. Consul has no such field, and allows only one service.
+        weight: Option<u32> = "Weight",
         limits: Option<GatewayLimits> = "Limits",
     }
 }
@@ -41,16 +43,23 @@ impl TcpRoute {
         for hostname in &self.hostnames {
             check_hostname("host", hostname)?;
         }
-        if self.services.len() > 1 {
+        let services = &self.services;
+        if services.len() > 1 && services.iter().any(|service| service.weight.is_none()) {
             return Err(ConfigEntryError::invalid(
-                "tcp-route currently only supports one service",
+                "tcp-route currently only supports one service, unless each service has a Weight",
             ));
         }
-        if self.services.iter().any(|service| service.name.is_empty()) {
-            return Err(ConfigEntryError::invalid("Services[0].Name is required"));
+        check_count("Services", services.len())?;
+        for (at, service) in services.iter().enumerate() {
+            let refuse = |why| Err(ConfigEntryError::invalid(format!("Services[{at}].{why}")));
+            if service.name.is_empty() {
+                return refuse("Name is required");
+            }
+            if service.weight == Some(0) {
+                return refuse("Weight must be at least 1: remove the service instead");
+            }
+            check_limits(&format!("Services[{at}].Limits"), service.limits.as_ref())?;
         }
-        self.services
-            .iter()
-            .try_for_each(|service| check_limits("Services[0].Limits", service.limits.as_ref()))
+        Ok(())
     }
 }

@@ -460,7 +460,7 @@ const HTTP_ROUTE: &[SettingRow] = &[
 const TCP_ROUTE: &[SettingRow] = &[
     applied("Hostnames AllowedClientNetworks Status Meta"),
     applied("Kind Name SectionName").within("Parents"),
-    applied("Name").within("Services"),
+    applied("Name Weight").within("Services"),
     SERVICE_LIMITS.within("Services.Limits"),
     PASSIVE.within("Services.Limits.PassiveHealthCheck"),
 ];

@@ -524,6 +524,10 @@ fn invalid_tcp_routes_certificates_and_mesh_entries_are_rejected() {
             "only supports one service",
         ),
         (
+            r#"{"Kind":"tcp-route","Name":"r","Services":[{"Name":"a","Weight":1},{"Name":"b","Weight":0}]}"#,
+            "Services[1].Weight must be at least 1",
+        ),
+        (
             r#"{"Kind":"inline-certificate","Name":"c","Certificate":"x","PrivateKey":"y"}"#,
             "failed to parse Certificate PEM",
         ),

@@ -51,10 +51,20 @@ spec:
           {{- include "weft.livenessProbes" (dict "host" "127.0.0.1" "port" 8500 "path" "/v1/agent/version") | nindent 10 }}
           resources: {{ toJson .Values.agent.resources }}
           securityContext: {{ include "weft.confined" list }}
-          volumeMounts: [{name: run, mountPath: /run/weft-pods}, {name: state, mountPath: /var/lib/weft-pods}, {name: config, mountPath: /etc/weft/config}]
+          volumeMounts:
+            - {name: run, mountPath: /run/weft-pods}
+            - {name: state, mountPath: /var/lib/weft-pods}
+            - {name: config, mountPath: /etc/weft/config}
+            {{- range $at, $secret := (.Values.terminatingGateways).secrets }}
+            - {name: egress-{{ $at }}, mountPath: /etc/weft/egress/{{ $secret }}, readOnly: true}
+            {{- end }}
       volumes:
         {{- include "weft.nodeVolumes" . | nindent 8 }}
         - {name: config, configMap: {name: weft-agent}}
+        {{- range $at, $secret := (.Values.terminatingGateways).secrets }}
+        {{- /* A missing Secret must not keep the agents from starting. The gateway reports the missing file instead. */}}
+        - {name: egress-{{ $at }}, secret: {secretName: {{ quote $secret }}, optional: true, defaultMode: 0400}}
+        {{- end }}
         - name: login
           projected:
             sources: [{configMap: {name: weft-login}}, {serviceAccountToken: {audience: weft, expirationSeconds: 600, path: token}}]

@@ -26,6 +26,8 @@ kind: ClusterRole
 metadata: {name: weft-controller-gateways}
 rules:
   - {apiGroups: [mesh.weft], resources: [gatewayparameters], verbs: [list, watch]}
+  # For the CA certificates of BackendTLSPolicies.
+  - {apiGroups: [""], resources: [configmaps], verbs: [list, watch]}
   - {apiGroups: [policy], resources: [poddisruptionbudgets], verbs: [list, watch, create, patch, delete]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1

@@ -14,6 +14,7 @@ use weft_proto::service_name::{ServiceName, key_in};
 
 use super::{is_marked, stored_hash};
 use crate::objects::{TextMap, fields};
+use crate::plan::gateway_pods::{LinkedServices, linked_services};
 use crate::plan::{
     CLUSTER_META, ClusterPlan, HASH_META, ObjectReference, WantedEntry, content_hash,
 };
@@ -36,6 +37,8 @@ struct OwnedEntry {
     hash: String,
     /// The value of [`RESOURCE_META`].
     resource: String,
+    /// The services that a `terminating-gateway` entry links. Empty for other kinds.
+    linked_services: BTreeSet<String>,
 }
 
 fields!("PascalCase" ResponseEntry {
@@ -44,6 +47,8 @@ fields!("PascalCase" ResponseEntry {
     namespace: String,
     meta: TextMap,
     modify_index: u64,
+    /// The field `Services`, whose form depends on the kind.
+    services: Value,
 });
 
 impl ManagedEntries {
@@ -61,6 +66,7 @@ impl ManagedEntries {
             let owned = OwnedEntry {
                 hash: stored_hash(&entry.meta),
                 resource: entry.meta.get(RESOURCE_META).cloned().unwrap_or_default(),
+                linked_services: linked_services(&entry.kind, &entry.services),
             };
             ((entry.kind, key), owned)
         });
@@ -68,6 +74,17 @@ impl ManagedEntries {
             own: own.collect(),
             refused: BTreeMap::new(),
         })
+    }
+
+    /// Returns the links of the `terminating-gateway` entries that are in force.
+    pub(super) fn linked_services(&self) -> LinkedServices {
+        let linking = self
+            .own
+            .iter()
+            .filter(|(_, own)| !own.linked_services.is_empty());
+        linking
+            .map(|((_, name), own)| (name.clone(), own.linked_services.clone()))
+            .collect()
     }
 
     pub(super) async fn apply(
@@ -132,8 +149,12 @@ impl ManagedEntries {
                 {
                     Ok(()) => match planned {
                         Some(planned) => {
-                            let resource = resource_label(&planned.origin);
-                            self.own.insert(name, OwnedEntry { hash, resource });
+                            let owned = OwnedEntry {
+                                hash,
+                                resource: resource_label(&planned.origin),
+                                linked_services: planned.linked_services(),
+                            };
+                            self.own.insert(name, owned);
                         }
                         None => _ = self.own.remove(&name),
                     },

@@ -134,6 +134,7 @@ impl StoredCluster {
         let stored_revision: Option<u64> = self.keys.parse(&revision_key);
         rollouts.continue_after(stored_revision.unwrap_or_default());
         let settings = self.keys.parse(&ClusterKeys(cluster).settings());
+        let linked_services = self.entries.linked_services();
         let make = |outside: &OutsideServices| {
             plan(
                 objects,
@@ -147,6 +148,7 @@ impl StoredCluster {
                 PlanMemory {
                     rollouts: rollouts.clone(),
                     settings: settings.clone(),
+                    linked_services: linked_services.clone(),
                     now,
                 },
             )

@@ -1,7 +1,7 @@
 //! Reconciles the peerings that are declared by PeeringAcceptor and PeeringDialer resources. An acceptor writes its
 //! peering token to a Secret, and a dialer reads the token from a Secret.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Context as _;
 use http::Method;
@@ -11,15 +11,19 @@ use serde::Serialize;
 use super::{is_marked, stored_hash};
 use crate::context::ControllerContext;
 use crate::kube_api::{create_or_merge, metadata};
-use crate::objects::{CustomObject, fields, null_as_default};
+use crate::objects::{CustomObject, TextMap, fields, null_as_default};
 use crate::plan::{CLUSTER_META, ClusterPlan, HASH_META, ObjectReference, content_hash};
-use crate::weft_api::catalog::ResponseRecord;
 use crate::weft_api::{RefusableResult, ServerRefusal, WeftApi};
 
 pub(super) struct StoredPeerings {
-    /// Hash of the token that each peering was established with, keyed by peering name. The value is `None` for
-    /// peerings that this controller did not create.
+    /// Keyed by peering name. For a dialer, the hash of the token that the peering was established with. For an
+    /// acceptor, the hash of the mesh gateway's addresses in its token. The value is `None` for peerings that this
+    /// controller did not create.
     hashes: BTreeMap<String, Option<String>>,
+    /// The names of the peerings whose token has not been used yet.
+    pending: BTreeSet<String>,
+    /// The value of [`ClusterPlan::peering_addresses`] for which `outcomes` holds.
+    addresses: BTreeSet<String>,
     /// The result of reconciling each resource, keyed by UID and generation. A resource is not retried until the
     /// peerings are read again.
     outcomes: BTreeMap<(String, u64), Result<(), ServerRefusal>>,
@@ -43,18 +47,29 @@ struct PeeringResourceRequest<'a> {
     peering_token: Option<&'a str>,
 }
 
+fields!("PascalCase" ResponsePeering {
+    name: String,
+    state: String,
+    meta: TextMap,
+});
 fields!("PascalCase" PeeringResourceResponse {
     peering_token: Option<String>,
 });
 
 impl StoredPeerings {
     pub(super) async fn read(weft: &WeftApi, cluster: &str) -> anyhow::Result<Self> {
-        let peerings = weft.list("/v1/peerings").await?.into_iter();
-        let hashes = peerings.map(|ResponseRecord { name, meta }| {
-            (name, is_marked(&meta, cluster).then(|| stored_hash(&meta)))
+        let peerings: Vec<ResponsePeering> = weft.list("/v1/peerings").await?;
+        let hashes = peerings.iter().map(|ResponsePeering { name, meta, .. }| {
+            (
+                name.clone(),
+                is_marked(meta, cluster).then(|| stored_hash(meta)),
+            )
         });
+        let pending = peerings.iter().filter(|one| one.state == "PENDING");
         Ok(Self {
             hashes: hashes.collect(),
+            pending: pending.map(|one| one.name.clone()).collect(),
+            addresses: BTreeSet::new(),
             outcomes: BTreeMap::new(),
         })
     }
@@ -73,6 +88,10 @@ impl StoredPeerings {
         {
             context.weft.delete(&format!("/v1/peering/{name}")).await?;
         }
+        if self.addresses != plan.peering_addresses {
+            self.addresses.clone_from(&plan.peering_addresses);
+            self.outcomes.clear();
+        }
         for (name, resource) in plan.peerings.clone() {
             let origin = ObjectReference::new(&resource.kind, &resource.metadata);
             let version = (origin.uid.clone(), resource.metadata.generation);
@@ -89,6 +108,24 @@ impl StoredPeerings {
             }
         }
         Ok(())
+    }
+
+    fn addresses_hash(&self) -> String {
+        if self.addresses.is_empty() {
+            return String::new();
+        }
+        content_hash(&format!("{:?}", self.addresses))
+    }
+
+    /// Returns whether a peering exists and needs no new request. `hash` is the value that it should have.
+    ///
+    /// An acceptor's unused token is replaced when the gateway's addresses change, because a GitOps tool creates the
+    /// acceptor together with the gateway and the Mesh resource. A connected peer learns new addresses by itself.
+    fn is_current(&self, name: &str, hash: &str, is_dialer: bool) -> bool {
+        let Some(Some(stored)) = self.hashes.get(name) else {
+            return false;
+        };
+        stored == hash || !is_dialer && (hash.is_empty() || !self.pending.contains(name))
     }
 
     async fn connect(
@@ -123,12 +160,11 @@ impl StoredPeerings {
             token.is_some() || !is_dialer,
             "there is no Secret {secret} with the key {key}"
         );
-        let hash = token
-            .as_ref()
-            .filter(|_| is_dialer)
-            .map(content_hash)
-            .unwrap_or_default();
-        if token.is_some() && stored == Some(&Some(hash.clone())) {
+        let hash = match &token {
+            Some(token) if is_dialer => content_hash(token),
+            _ => self.addresses_hash(),
+        };
+        if token.is_some() && self.is_current(name, &hash, is_dialer) {
             return Ok(Ok(()));
         }
         let request = PeeringResourceRequest {
@@ -148,6 +184,7 @@ impl StoredPeerings {
             };
         self.hashes.insert(name.to_owned(), Some(hash));
         if !is_dialer {
+            self.pending.insert(name.to_owned());
             let token = answer
                 .peering_token
                 .context("the servers have sent no peering token")?;
@@ -161,5 +198,29 @@ impl StoredPeerings {
                 .with_context(|| format!("cannot write the Secret {secret}"))?;
         }
         Ok(Ok(()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unused_token_is_replaced_when_gateway_addresses_change() {
+        let peerings = StoredPeerings {
+            hashes: ["unused", "active"]
+                .map(|name| (name.to_owned(), Some("old".to_owned())))
+                .into(),
+            pending: ["unused".to_owned()].into(),
+            addresses: BTreeSet::new(),
+            outcomes: BTreeMap::new(),
+        };
+        assert!(peerings.is_current("unused", "old", false));
+        assert!(!peerings.is_current("unused", "new", false));
+        // The token stays while the gateway has no ready pod.
+        assert!(peerings.is_current("unused", "", false));
+        assert!(peerings.is_current("active", "new", false));
+        assert!(!peerings.is_current("active", "new", true));
+        assert!(!peerings.is_current("missing", "", false));
     }
 }

@@ -94,6 +94,7 @@ impl CustomKind {
             TCP_ROUTE,
             TLS_ROUTE,
             REFERENCE_GRANT,
+            BACKEND_TLS_POLICY,
         ];
         CONSUL_KINDS
             .into_iter()
@@ -156,6 +157,8 @@ pub(crate) struct ResourceStatus {
     pub(crate) listeners: Option<Vec<GatewayListenerStatus>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) parents: Option<Vec<RouteParentStatus>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) ancestors: Option<Vec<PolicyAncestorStatus>>,
     #[serde(rename = "supportedFeatures", skip_serializing_if = "Option::is_none")]
     pub(crate) supported_features: Option<Vec<SupportedFeature>>,
 }
@@ -185,6 +188,15 @@ pub(crate) struct GatewayListenerStatus {
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct RouteParentStatus {
     pub(crate) parent_ref: ParentReference,
+    pub(crate) controller_name: String,
+    pub(crate) conditions: Vec<Condition>,
+}
+
+/// The status of a policy with respect to one Gateway.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct PolicyAncestorStatus {
+    pub(crate) ancestor_ref: ParentReference,
     pub(crate) controller_name: String,
     pub(crate) conditions: Vec<Condition>,
 }

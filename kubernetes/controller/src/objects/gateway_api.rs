@@ -29,6 +29,8 @@ pub(crate) struct GatewayObjects {
     pub(crate) routes: Vec<Arc<WatchedRoute>>,
     pub(crate) grants: Vec<Arc<WatchedGrant>>,
     pub(crate) tls_policies: Vec<Arc<WatchedTlsPolicy>>,
+    /// All ConfigMaps. They are watched only once a BackendTLSPolicy exists.
+    pub(crate) config_maps: Vec<Arc<WatchedConfigMap>>,
     pub(crate) parameters: Vec<Arc<CustomObject>>,
     /// The UIDs of the terminating Gateway pods that must stop accepting connections.
     pub(crate) draining_pods: BTreeSet<String>,
@@ -65,6 +67,7 @@ fields!(RequestedAddress {
 });
 fields!(GatewayTlsSpec {
     frontend: Option<IgnoredAny>,
+    backend: Option<IgnoredAny>,
 });
 fields!(GatewayListenerSpec {
     name: String,
@@ -114,8 +117,36 @@ fields!(CoreReference {
 
 fields!(BackendTlsPolicySpec {
     target_refs: Vec<PolicyTarget>,
+    validation: TlsValidationSpec,
+    options: TextMap,
+});
+fields!(TlsValidationSpec {
+    ca_certificate_refs: Vec<CoreReference>,
+    #[serde(rename = "wellKnownCACertificates")]
+    well_known: String,
+    hostname: String,
+    subject_alt_names: Vec<AlternativeNameSpec>,
+});
+fields!(AlternativeNameSpec {
+    r#type: String,
+    hostname: String,
+    uri: String,
+});
+// Only these fields are kept, so that other changes of ConfigMaps cause no new plan.
+fields!(WatchedConfigMap {
+    metadata: ConfigMapName,
+    data: AuthorityData,
+});
+fields!(ConfigMapName {
+    name: String,
+    namespace: String,
+});
+fields!(AuthorityData {
+    #[serde(rename = "ca.crt")]
+    certificates: String,
 });
 fields!(PolicyTarget {
+    group: String,
     kind: String,
     name: String,
     section_name: String,

@@ -5,6 +5,7 @@
 mod annotations;
 mod entry;
 pub(crate) mod gateway_api;
+pub(crate) mod gateway_pods;
 mod instance;
 mod membership;
 mod names;
@@ -37,6 +38,7 @@ pub(crate) use weft_pod_records::CLUSTER_META;
 
 pub(crate) use self::entry::WantedEntry;
 use self::gateway_api::{GatewayApi, GatewayWorkload};
+use self::gateway_pods::{ChartGateways, LinkedServices};
 pub(crate) use self::instance::{PlannedInstance, PlannedService};
 pub(crate) use self::membership::MeshMembership;
 pub(crate) use self::names::{NameOwners, OutsideServices};
@@ -79,6 +81,8 @@ pub(crate) struct ClusterPlan {
     pub(crate) entries: BTreeMap<(String, String), WantedEntry>,
     /// PeeringAcceptor and PeeringDialer resources, keyed by peering name.
     pub(crate) peerings: BTreeMap<String, Arc<CustomObject>>,
+    /// The addresses of the mesh gateway that new peering tokens contain. Empty if they contain other addresses.
+    pub(crate) peering_addresses: BTreeSet<String>,
     pub(crate) warnings: BTreeSet<ObjectWarning>,
     /// The desired status of each resource, keyed by UID.
     pub(crate) statuses: BTreeMap<String, PlannedStatus>,
@@ -95,6 +99,8 @@ pub(crate) struct PlanMemory {
     pub(crate) rollouts: PodRollouts,
     /// The settings on the servers, or `None` in a new installation.
     pub(crate) settings: Option<ClusterSettings>,
+    /// The links of this cluster's `terminating-gateway` entries on the servers.
+    pub(crate) linked_services: LinkedServices,
     /// The current monotonic time.
     pub(crate) now: Duration,
 }
@@ -165,6 +171,7 @@ struct ClusterPlanner<'a> {
     addresses: BTreeMap<String, ClusterAddresses>,
     routing: routing::PlannedRouting,
     gateways: GatewayApi<'a>,
+    chart_gateways: ChartGateways<'a>,
     /// The mesh service name of each routable port, keyed by namespace, Service name and port.
     port_names: BTreeMap<(String, String, u16), String>,
     additional_ports: port_names::AdditionalPorts,
@@ -205,6 +212,7 @@ pub(crate) fn plan(
         addresses: BTreeMap::new(),
         routing: routing::PlannedRouting::default(),
         gateways: GatewayApi::read(objects),
+        chart_gateways: ChartGateways::read(objects, &options.namespace),
         port_names: BTreeMap::new(),
         additional_ports: port_names::AdditionalPorts::default(),
         protocols: protocols::PlannedProtocols::default(),
@@ -224,6 +232,8 @@ pub(crate) fn plan(
     planner.add_gateways(objects);
     planner.add_routes();
     planner.resolve_entries();
+    planner.grant_linked_services(&memory.linked_services);
+    planner.add_peering_addresses();
     planner.warn_about_webhooks(objects);
     planner.warn_about_unknown_protocols();
     planner.add_pod_records();

@@ -206,6 +206,7 @@ impl ClusterPlanner<'_> {
                 "the namespace {}",
                 owner.trim_start_matches(&self.owner(""))
             )),
+            None if self.chart_gateways.reserves(name) => Some("a gateway of weft".to_owned()),
             None => (self.owners.outside.all.contains(name))
                 .then(|| "a service outside Kubernetes".to_owned()),
         }

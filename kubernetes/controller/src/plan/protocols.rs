@@ -113,12 +113,16 @@ impl ClusterPlanner<'_> {
         }
     }
 
-    /// Returns the `appProtocol` that all `ports` share, or else the protocol of a route to one of them.
+    /// Returns the `appProtocol` that all `ports` share, or else the protocol of a route to one of them. A port with a
+    /// BackendTLSPolicy uses TCP, because its proxy cannot read the requests.
     fn explicit_protocol(
         &self,
         service: &WatchedService,
         ports: &[&OfferedPort],
     ) -> Option<&'static str> {
+        if self.gateways.originates_tls(service, ports[0].port) {
+            return Some("tcp");
+        }
         let protocol = |port: &OfferedPort| http_protocol(&port.app_protocol);
         let shared = protocol(ports[0])
             .filter(|first| ports.iter().all(|port| protocol(port) == Some(first)));

@@ -371,6 +371,13 @@ pub(super) fn is_field(written: &str, field: &str) -> bool {
         .eq(field.bytes())
 }
 
+/// Returns a field of an object, or `null` if there is no such field.
+pub(super) fn field<'a>(object: &'a Value, field: &str) -> &'a Value {
+    let mut fields = object.as_object().into_iter().flatten();
+    let found = fields.find(|(name, _)| is_field(name, field));
+    found.map_or(&Value::Null, |(_, value)| value)
+}
+
 pub(super) fn field_text<'a>(object: &'a Map<String, Value>, field: &str) -> &'a str {
     let found = object.iter().find(|(name, _)| is_field(name, field));
     found

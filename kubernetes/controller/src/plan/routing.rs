@@ -72,6 +72,8 @@ impl ClusterPlanner<'_> {
 
     pub(super) fn add_routing_keys(&mut self, objects: &ClusterObjects) {
         let mut routing = std::mem::take(&mut self.routing);
+        // Routes are planned later, and must still know whether the nodes read the records.
+        self.routing.is_on = routing.is_on;
         if !routing.is_on {
             return;
         }
@@ -213,11 +215,39 @@ impl PlannedRouting {
                 service: to.service.clone(),
                 named_port: to.named_port.clone(),
                 protocol: of_newest.map(|port| port.protocol).unwrap_or_default(),
+                ..RoutedPort::default()
             });
         }
         self.record("services", &service.metadata.namespace)
             .services
             .insert(service.metadata.path(), routed);
+    }
+
+    /// Adds the routing record from which gateways take the endpoints of `backend`, a Service with only `port`.
+    pub(super) fn add_gateway_backend(
+        &mut self,
+        backend: &WatchedService,
+        port: RoutedPort,
+        pods: &[&WatchedPod],
+    ) {
+        for offered in backend.tcp_ports() {
+            for pod in pods {
+                self.add_endpoint(backend, offered, pod);
+            }
+        }
+        let routed = RoutedService {
+            ports: vec![port],
+            ..routed_service(backend)
+        };
+        self.record("services", &backend.metadata.namespace)
+            .services
+            .insert(backend.metadata.path(), routed);
+    }
+
+    /// Announces that a mesh gateway's pod is about to stop.
+    pub(super) fn add_draining_gateway(&mut self, pod: &WatchedPod) {
+        let record = self.record("gateways", "draining");
+        record.draining_gateways.extend(addresses(pod));
     }
 
     fn add_endpoint(&mut self, service: &WatchedService, port: &OfferedPort, pod: &WatchedPod) {

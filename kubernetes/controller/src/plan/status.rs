@@ -87,10 +87,22 @@ impl PlannedStatus {
                 now,
             );
         }
+        let ancestors = wanted.ancestors.iter_mut().flatten();
+        for ancestor in ancestors.filter(|one| one.controller_name == CONTROLLER_NAME) {
+            let before = stored.ancestors.iter().flatten().find(|one| {
+                one.controller_name == CONTROLLER_NAME && one.ancestor_ref == ancestor.ancestor_ref
+            });
+            set_times(
+                &mut ancestor.conditions,
+                before.map(|one| &one.conditions),
+                now,
+            );
+        }
         let is_stored = is_stored(&wanted.conditions, &stored.conditions)
             && is_stored(&wanted.addresses, &stored.addresses)
             && is_stored(&wanted.listeners, &stored.listeners)
-            && is_stored(&wanted.parents, &stored.parents);
+            && is_stored(&wanted.parents, &stored.parents)
+            && is_stored(&wanted.ancestors, &stored.ancestors);
         (!is_stored).then_some(wanted)
     }
 }

@@ -1,3 +1,4 @@
+mod gateway_pods;
 mod namespaces;
 mod port_names;
 mod ports;

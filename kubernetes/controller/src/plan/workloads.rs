@@ -103,7 +103,7 @@ impl ClusterPlanner<'_> {
         pods
     }
 
-    /// Returns the requested state of each pod, and its settings if the pod belongs to a Gateway.
+    /// Returns the requested state of each pod, and its settings if the pod belongs to a gateway.
     fn wanted_pods<'o>(
         &mut self,
         objects: &'o ClusterObjects,
@@ -122,7 +122,9 @@ impl ClusterPlanner<'_> {
             {
                 continue;
             }
-            let gateway = self.gateway_pod(pod);
+            let gateway = self
+                .gateway_pod(pod)
+                .or_else(|| self.chart_gateway_pod(pod));
             let mut wanted = if gateway.is_some() {
                 None
             } else {

@@ -29,7 +29,7 @@ fields!("PascalCase" ResponseCheck {
     status: String,
     output: String,
 });
-// The name and metadata of a namespace or a peering.
+// The name and metadata of a namespace.
 fields!("PascalCase" ResponseRecord {
     name: String,
     meta: TextMap,

@@ -28,7 +28,7 @@ use weft_proto::ids::UnixMillis;
 pub use client_config::{ClientIdentity, client_config};
 pub use insecure::InsecureVerifier;
 pub use issuer::{DerCertificate, is_same_ca, issuer_among};
-pub use trusted::{TrustedClients, TrustedServers};
+pub use trusted::{AlternativeName, TrustedClients, TrustedServers};
 pub use verify::grpc_client_config;
 
 use crate::certificate::{CertificateFields, server_name};

@@ -16,6 +16,7 @@ use rustls::{CertificateError, DistinguishedName, Error, RootCertStore};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
+use crate::CertificateFields;
 use crate::handshake_signatures::{is_signed_by, verify_handshake_signatures};
 
 /// Verifies a server's certificate chain and checks it against the dialed name.
@@ -23,6 +24,30 @@ use crate::handshake_signatures::{is_signed_by, verify_handshake_signatures};
 pub struct TrustedServers {
     roots: Arc<RootCertStore>,
     algorithms: WebPkiSupportedAlgorithms,
+    /// If not empty, the certificate must have one of these names instead of the dialed name.
+    accepted_names: Vec<AlternativeName>,
+}
+
+/// A subject alternative name that identifies a server.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum AlternativeName {
+    /// A host name. A certificate with a matching wildcard is valid for the name.
+    Hostname(String),
+    Uri(String),
+}
+
+impl AlternativeName {
+    fn is_in(&self, certificate: &CertificateDer<'_>) -> bool {
+        let fields = || CertificateFields::read(certificate);
+        match self {
+            Self::Uri(uri) => fields().is_some_and(|fields| fields.uris.contains(uri)),
+            Self::Hostname(name) => match ServerName::try_from(name.as_str()) {
+                Ok(name) => verify_name(certificate, &name).is_ok(),
+                // A wildcard is not a server name, and matches only the same wildcard.
+                Err(_) => fields().is_some_and(|fields| fields.dns_names.contains(name)),
+            },
+        }
+    }
 }
 
 impl TrustedServers {
@@ -31,7 +56,15 @@ impl TrustedServers {
         Self {
             roots,
             algorithms: provider.signature_verification_algorithms,
+            accepted_names: Vec::new(),
         }
+    }
+
+    /// Accepts a certificate that has any of `names`, instead of the dialed name. An empty list changes nothing.
+    #[must_use]
+    pub fn accepting(mut self, names: Vec<AlternativeName>) -> Self {
+        self.accepted_names = names;
+        self
     }
 
     /// Verifies the certificate chain without checking the server name.
@@ -74,7 +107,12 @@ impl ServerCertVerifier for TrustedServers {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         self.verify_chain(end_entity, intermediates, now)?;
-        verify_name(end_entity, dialled)?;
+        let names = &self.accepted_names;
+        if names.is_empty() {
+            verify_name(end_entity, dialled)?;
+        } else if !names.iter().any(|name| name.is_in(end_entity)) {
+            return Err(CertificateError::NotValidForName.into());
+        }
         Ok(ServerCertVerified::assertion())
     }
 

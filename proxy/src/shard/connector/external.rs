@@ -11,6 +11,7 @@ use std::time::Duration;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
+use weft_capture::NetworkNamespace;
 
 use super::EndpointConnector;
 use crate::app_socket::AppSocket;
@@ -18,8 +19,8 @@ use crate::balance::{ActiveConnection, Endpoint, EndpointFailure, EndpointKey};
 use crate::config::{ExternalService, TcpOrUnixAddress};
 use crate::shard::RefusalCause;
 use crate::shard::pools::tunnels::TunnelKey;
-use crate::tls::OutsideTlsStream;
 use crate::tls::handshake::{self, AuthenticatedStream};
+use crate::tls::{OutsideTlsStream, TLS_FAILED};
 
 /// Maximum number of instances tried for one connection.
 const TRIES: usize = 3;
@@ -28,8 +29,6 @@ const TRIES: usize = 3;
 const KEEPALIVE_TIME: Duration = Duration::from_secs(60);
 /// Reason id: no instance of the service is reachable. The caller then tries another gateway.
 const UNREACHABLE: &str = "proxy.no_application";
-/// Reason id: the TLS handshake with an instance failed, or its certificate has the wrong name.
-pub(in crate::shard) const TLS_FAILED: &str = "egress.tls";
 
 /// A new connection to an instance.
 pub(in crate::shard) struct ExternalConnection {
@@ -52,6 +51,8 @@ impl EndpointConnector {
         let mut tried: Vec<EndpointKey> = Vec::new();
         let mut next = first;
         let mut last = None;
+        let pods = self.context.config().gateway_pods.clone();
+        let network = pods.find(&external.gateway).map(|(_, network)| &**network);
         for _ in 0..TRIES {
             let picked = next.take();
             let picked = picked.or_else(|| self.picker.pick_instance(name, external, &tried, None));
@@ -60,7 +61,7 @@ impl EndpointConnector {
             tried.push(instance.key());
             let active = instance.state.begin();
             let began = self.context.clock.monotonic();
-            let connecting = timeout(limit, connect(external, address));
+            let connecting = timeout(limit, connect(external, network, address));
             let late = |_| Err(io::Error::from(ErrorKind::TimedOut));
             let result = connecting.await.unwrap_or_else(late);
             let now = self.context.clock.monotonic();
@@ -118,8 +119,16 @@ pub(in crate::shard) fn tls_key(
     })
 }
 
-async fn connect(external: &ExternalService, address: SocketAddr) -> io::Result<AppSocket> {
-    let stream = TcpStream::connect(address).await?;
+/// Connects to an instance. `network` is the namespace of the gateway's pod, if it has one.
+async fn connect(
+    external: &ExternalService,
+    network: Option<&NetworkNamespace>,
+    address: SocketAddr,
+) -> io::Result<AppSocket> {
+    let stream = match network {
+        Some(network) => Box::pin(network.connect(address)).await?,
+        None => TcpStream::connect(address).await?,
+    };
     SockRef::from(&stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE_TIME))?;
     let Some(tls) = &external.tls else {
         return Ok(stream.into());

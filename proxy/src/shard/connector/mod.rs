@@ -44,11 +44,12 @@ impl EndpointConnector {
         }
     }
 
-    /// Connects to an endpoint that is not in `tried`.
+    /// Connects to an endpoint that is not in `tried`. `branch` is an index into the upstream's branches.
     pub(super) async fn connect_to_endpoint(
         &self,
         service: &MeshService,
         outbound: &OutboundListener,
+        branch: usize,
         call: Option<&ContainerCall>,
         tried: &mut Vec<EndpointKey>,
         budget: &mut AttemptBudget,
@@ -56,7 +57,7 @@ impl EndpointConnector {
         let mut last = None;
         let branch = outbound
             .branches
-            .first()
+            .get(branch)
             .ok_or(RefusalCause::new("proxy.no_endpoint"))?;
         while budget.allows_another() {
             let now = self.context.clock.monotonic();
@@ -72,7 +73,9 @@ impl EndpointConnector {
                     let now_after = self.context.clock.monotonic();
                     if matches!(
                         connection,
-                        UpstreamConnection::Direct(_) | UpstreamConnection::Plaintext(_)
+                        UpstreamConnection::Direct(_)
+                            | UpstreamConnection::Plaintext(_)
+                            | UpstreamConnection::BackendTls(_)
                     ) {
                         let took = now_after.saturating_sub(now);
                         endpoint.state.record_connection(took, now_after);
@@ -151,6 +154,7 @@ mod tests {
                         OutlierDetection::default(),
                     ),
                     is_outside_mesh: false,
+                    backend: None,
                     peer: None,
                 }
             };
@@ -166,6 +170,7 @@ mod tests {
                 .connect_to_endpoint(
                     &web,
                     &outbound,
+                    0,
                     None,
                     &mut tried,
                     &mut AttemptBudget::default(),

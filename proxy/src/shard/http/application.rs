@@ -42,15 +42,24 @@ pub(super) struct CalledInstance {
     host: Option<Arc<str>>,
     /// Pool key for TLS connections, or `None` if the instance is called without TLS.
     key: Option<TunnelKey>,
+    /// Address of the gateway's pod, if it has one. Connections must not be shared between pods, because they end with
+    /// the pod that opened them.
+    source: Option<IpAddr>,
     _active: ActiveConnection,
 }
 
 impl CalledInstance {
-    fn new(external: &ExternalService, at: SocketAddr, active: ActiveConnection) -> Self {
+    fn new(
+        external: &ExternalService,
+        source: Option<IpAddr>,
+        at: SocketAddr,
+        active: ActiveConnection,
+    ) -> Self {
         Self {
             address: TcpOrUnixAddress::Tcp(at),
             host: external.host(at),
             key: tls_key(external, at),
+            source,
             _active: active,
         }
     }
@@ -62,9 +71,8 @@ impl CalledInstance {
     /// Returns the connection pool key. TLS connections are authenticated for one service, so only requests to that
     /// service share them.
     pub(super) fn pool_key(&self) -> PoolKey<'_> {
-        self.key
-            .as_ref()
-            .map_or(PoolKey::Application(&self.address), PoolKey::Upstream)
+        let plaintext = PoolKey::of_application(&self.address, self.source);
+        self.key.as_ref().map_or(plaintext, PoolKey::Upstream)
     }
 }
 
@@ -112,7 +120,12 @@ impl EndpointConnector {
                 None,
             ));
         };
-        if let Some((pinned, instance)) = pinned_instance(pins, external) {
+        let source = self
+            .context
+            .config()
+            .gateway_pods
+            .address_of(&external.gateway);
+        if let Some((pinned, instance)) = pinned_instance(pins, external, source) {
             return Ok((pinned, Some(instance)));
         }
         let name = &call.service.name;
@@ -123,7 +136,8 @@ impl EndpointConnector {
         });
         let first = self.picker.pick_instance(name, external, &[], hash);
         if let Some(first) = &first {
-            let instance = CalledInstance::new(external, first.address, first.state.begin());
+            let instance =
+                CalledInstance::new(external, source, first.address, first.state.begin());
             if let Some(open) = self
                 .pools
                 .take(instance.pool_key(), needs_new, uses_http2)
@@ -134,7 +148,7 @@ impl EndpointConnector {
         }
         // Handshakes are rare, so box the future to keep it out of every request's task.
         let connected = Box::pin(self.dial_external(name, external, first, limit)).await?;
-        let instance = CalledInstance::new(external, connected.instance, connected.active);
+        let instance = CalledInstance::new(external, source, connected.instance, connected.active);
         let open = if uses_http2 {
             start_http2(
                 &self.pools,
@@ -156,6 +170,7 @@ impl EndpointConnector {
 fn pinned_instance(
     pins: RequestPins<'_>,
     external: &ExternalService,
+    source: Option<IpAddr>,
 ) -> Option<(PooledConnection, CalledInstance)> {
     let instance_of = |key: &PinKey| match key.application {
         Some(TcpOrUnixAddress::Tcp(at)) if key.tls == tls_key(external, at) => {
@@ -165,7 +180,7 @@ fn pinned_instance(
     };
     let pinned = pins.take_if(|key| instance_of(key).is_some())?;
     let found = instance_of(&pinned.pin.as_ref()?.key)?;
-    let instance = CalledInstance::new(external, found.address, found.state.begin());
+    let instance = CalledInstance::new(external, source, found.address, found.state.begin());
     Some((pinned, instance))
 }
 

@@ -1,6 +1,7 @@
 //! Tests in which external clients call a service through a gateway, using loopback sockets.
 
 mod acme;
+mod backends;
 mod client_certificates;
 mod limits_and_errors;
 mod logins;
@@ -93,6 +94,7 @@ impl TestGateway {
             policy: BalancingPolicy::RoundRobin,
             outlier: OutlierDetection::default(),
             is_outside_mesh: false,
+            backend: None,
             peer: None,
         };
         let upstream = UpstreamPlan {

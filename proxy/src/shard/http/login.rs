@@ -207,7 +207,7 @@ impl ErrorResponse {
 /// Returns the reason why a login on this connection could leak to other clients, or `None` if pinning is safe.
 fn pin_blocker(transport: &HttpTransport) -> Option<&'static str> {
     let peer_pins = match transport {
-        HttpTransport::Local(_) => true,
+        HttpTransport::Local(_) | HttpTransport::Backend(_) => true,
         HttpTransport::Pipe(pipe) => pipe.peer_pins_logins(),
         HttpTransport::Direct(stream) => stream.peer_pins_logins(),
         HttpTransport::Http2(_) => return Some("the service is called with HTTP/2"),

@@ -4,13 +4,15 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
+use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
+use tokio_util::either::Either;
 
-use crate::app_socket::AppSocket;
+use crate::app_socket::{AppSocket, is_readable};
 use crate::http::http2::{Http1OverHttp2, MissingResponse};
 use crate::relay::RelayStream;
-use crate::tls::DirectTlsStream;
+use crate::tls::{BackendTlsStream, DirectTlsStream};
 use crate::tunnel::StreamPipe;
 use crate::wire::ResetReason;
 
@@ -22,6 +24,8 @@ pub(in super::super) enum HttpTransport {
     Pipe(StreamPipe),
     /// A TLS connection to another proxy without tunnel support.
     Direct(Box<DirectTlsStream<TcpStream>>),
+    /// A gateway's TLS connection to the application of a backend.
+    Backend(Box<BackendTlsStream>),
     /// An HTTP/2 connection, using one stream per request.
     Http2(Http1OverHttp2),
 }
@@ -37,7 +41,14 @@ impl HttpTransport {
 
     /// Returns `true` if an idle connection to an application has pending input, such as EOF.
     pub(in crate::shard) fn has_unread_input(&self) -> bool {
-        matches!(self, Self::Local(socket) if socket.has_unread_input())
+        match self {
+            Self::Local(socket) => socket.has_unread_input(),
+            Self::Backend(stream) => is_readable(&SockRef::from(match stream.io() {
+                Either::Left(socket) => socket,
+                Either::Right(in_mesh) => in_mesh.io(),
+            })),
+            Self::Pipe(_) | Self::Direct(_) | Self::Http2(_) => false,
+        }
     }
 
     /// Returns `true` if a failed write guarantees that nothing was sent. With TLS, some records may already have been
@@ -46,7 +57,7 @@ impl HttpTransport {
         match self {
             Self::Local(socket) => !socket.is_tls(),
             Self::Pipe(_) => true,
-            Self::Direct(_) | Self::Http2(_) => false,
+            Self::Direct(_) | Self::Backend(_) | Self::Http2(_) => false,
         }
     }
 
@@ -60,7 +71,7 @@ impl HttpTransport {
                 pipe.reset(),
                 Some(ResetReason::Drained | ResetReason::Limit)
             ),
-            Self::Local(_) | Self::Direct(_) => false,
+            Self::Local(_) | Self::Direct(_) | Self::Backend(_) => false,
         }
     }
 
@@ -69,7 +80,7 @@ impl HttpTransport {
     pub(super) fn may_have_been_closed(&self) -> bool {
         match self {
             Self::Http2(requests) => requests.unanswered() == MissingResponse::Lost,
-            Self::Local(_) | Self::Pipe(_) | Self::Direct(_) => true,
+            Self::Local(_) | Self::Pipe(_) | Self::Direct(_) | Self::Backend(_) => true,
         }
     }
 
@@ -79,7 +90,7 @@ impl HttpTransport {
         match self {
             Self::Pipe(pipe) => pipe.accepts_more_requests(),
             Self::Http2(requests) => requests.accepts_more_requests(),
-            Self::Local(_) | Self::Direct(_) => true,
+            Self::Local(_) | Self::Direct(_) | Self::Backend(_) => true,
         }
     }
 }
@@ -91,6 +102,7 @@ macro_rules! each {
             HttpTransport::Local($io) => $run,
             HttpTransport::Pipe($io) => $run,
             HttpTransport::Direct($io) => $run,
+            HttpTransport::Backend($io) => $run,
             HttpTransport::Http2($io) => $run,
         }
     };
@@ -135,7 +147,7 @@ impl RelayStream for HttpTransport {
     fn unread_bytes(&self) -> Option<u64> {
         match self {
             Self::Local(socket) => socket.unread_bytes(),
-            Self::Pipe(_) | Self::Direct(_) | Self::Http2(_) => None,
+            Self::Pipe(_) | Self::Direct(_) | Self::Backend(_) | Self::Http2(_) => None,
         }
     }
 }

@@ -54,7 +54,9 @@ impl IdlePeriod {
         let with_default =
             |default| keep_alive::idle_time(configured, done.advertised_idle_time, default);
         let max = match (&used.connection.io, key) {
-            (HttpTransport::Local(_), _) => with_default(DEFAULT_IDLE_TIME),
+            (HttpTransport::Local(_) | HttpTransport::Backend(_), _) => {
+                with_default(DEFAULT_IDLE_TIME)
+            }
             (HttpTransport::Direct(_), _) => with_default(LONG_IDLE_TIME),
             (HttpTransport::Pipe(_) | HttpTransport::Http2(_), PoolKey::Upstream(_)) => {
                 LONG_IDLE_TIME

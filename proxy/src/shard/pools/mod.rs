@@ -1,5 +1,6 @@
 //! A shard's pools of reusable outbound connections.
 
+mod backend;
 mod configured;
 mod idle;
 mod idle_period;
@@ -28,8 +29,8 @@ use crate::balance::Endpoint;
 use crate::config::{MeshService, TcpOrUnixAddress, UpstreamTarget};
 use crate::http::exchange::{ExchangeOutcome, HttpConnection};
 use crate::http::http2::Http2Connection;
-use crate::tls::DirectTlsStream;
 use crate::tls::handshake::{self, AuthenticatedStream};
+use crate::tls::{BackendTlsStream, DirectTlsStream};
 use crate::tunnel::{Tunnel, TunnelSide};
 use crate::wire::{ResetReason, TunnelVersion};
 
@@ -49,6 +50,8 @@ pub(super) enum UpstreamConnection {
     SameNode(Arc<MeshService>),
     /// A plaintext connection to a pod port that has no proxy.
     Plaintext(TcpStream),
+    /// A gateway's TLS connection to the application of a backend.
+    BackendTls(Box<BackendTlsStream>),
 }
 
 /// Identifies the HTTP connections that a request may use.
@@ -312,6 +315,12 @@ impl ConnectionPools {
     ) -> Result<UpstreamConnection, RefusalCause> {
         if let Some(here) = self.context.service_here(endpoint) {
             return Ok(UpstreamConnection::SameNode(here));
+        }
+        if let Some((client, name)) = target.backend.as_ref().and_then(|one| one.tls.as_ref()) {
+            let connecting = Box::pin(backend::connect(service, target, endpoint, client, name));
+            let late = |_| Err(RefusalCause::new("proxy.connect_timeout"));
+            let connected = timeout(limit, connecting).await.unwrap_or_else(late);
+            return connected.map(UpstreamConnection::BackendTls);
         }
         if endpoint.is_plaintext {
             return connect_plaintext(service, endpoint.address, limit).await;

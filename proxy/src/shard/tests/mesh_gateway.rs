@@ -125,3 +125,35 @@ fn mesh_gateway_routes_by_server_name() {
         assert_eq!(response.as_deref(), Some("one:hello"));
     });
 }
+
+#[test]
+fn tunnel_through_a_draining_gateway_keeps_its_streams_and_is_replaced() {
+    run(async {
+        let mesh = TestMesh::new(CLUSTER);
+        let near = Node::new(&mesh);
+        let far = Node::new(&mesh);
+        let db = far
+            .add_service(&mesh, "db", application("db:").await, ALLOW_WEB)
+            .await;
+        let gateway = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let web = near
+            .add_caller(&mesh, "web", "db", &[gateway.local_addr().unwrap()])
+            .await;
+        let mut open = TcpStream::connect(web).await.unwrap();
+        let (mut tunnel, from) = gateway.accept().await.unwrap();
+        let forwarding = tokio::spawn(async move {
+            let mut onwards = TcpStream::connect(db).await.unwrap();
+            let _ = tokio::io::copy_bidirectional(&mut tunnel, &mut onwards).await;
+        });
+        open.read_exact(&mut [0; 3]).await.unwrap();
+
+        far.drain_gateways(vec![from.ip()]).await;
+        open.write_all(b"x").await.unwrap();
+        assert_eq!(open.read_u8().await.unwrap(), b'x');
+        let _next = TcpStream::connect(web).await.unwrap();
+        let replacement = tokio::time::timeout(Duration::from_secs(20), gateway.accept()).await;
+        assert!(replacement.is_ok(), "the next call needs a new tunnel");
+        drop(open);
+        forwarding.await.unwrap();
+    });
+}

@@ -141,6 +141,16 @@ impl Node {
         self.change(|_| ()).await;
     }
 
+    /// Announces that the mesh gateways at these addresses are about to stop.
+    pub(super) async fn drain_gateways(&self, draining: Vec<std::net::IpAddr>) {
+        let plan = crate::plan::GatewayPodsPlan {
+            draining,
+            pods: Vec::new(),
+        };
+        self.config.lock().unwrap().gateway_pods = crate::config::GatewayPods::new(&plan, None);
+        self.change(|_| ()).await;
+    }
+
     async fn change(&self, change: impl FnOnce(&mut Vec<Arc<MeshService>>)) {
         let config = {
             let mut config = self.config.lock().unwrap();
@@ -247,6 +257,7 @@ impl Node {
                 OutlierDetection::default(),
             ),
             is_outside_mesh: false,
+            backend: None,
             peer: self.peer.clone(),
         };
         let bind_at = TcpOrUnixAddress::Tcp(bind);

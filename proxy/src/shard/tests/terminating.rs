@@ -130,6 +130,7 @@ fn terminating_gateway_serves_only_linked_services() {
                 linked(&mesh, "pop", port, secure, tls("")),
             ],
             taps: Arc::default(),
+            gateway_pods: Default::default(),
             egress: None,
             peers: Vec::new(),
         };

@@ -1,6 +1,7 @@
 //! Compiles the plan of an upstream from its discovery chain and endpoints.
 
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 use std::time::Duration;
 
 use weft_catalog::mesh::registration::{LocalSocket, RegisteredUpstream};
@@ -212,10 +213,12 @@ pub(crate) fn branch_of(
                     continue;
                 }
             };
+        let service: Arc<str> = known.service(&target.service).into();
         let KnownEndpoints {
             endpoints: known,
             is_outside_mesh,
             gateways,
+            backend,
             ..
         } = known;
         if is_outside_mesh && known.is_empty() {
@@ -228,7 +231,7 @@ pub(crate) fn branch_of(
             &endpoint_routes(target, gateways, settings.gateway_mode),
         );
         targets.extend(groups.into_iter().map(|endpoints| TargetPlan {
-            service: target.service.as_str().into(),
+            service: service.clone(),
             port: settings.port.map(str::to_owned),
             server_name: identity.server_name.clone(),
             expected: identity.expected.clone(),
@@ -237,6 +240,7 @@ pub(crate) fn branch_of(
             outlier: outlier(settings.config),
             is_outside_mesh,
             peer: target.place.peer(),
+            backend: backend.clone(),
         }));
     }
     let connect_timeout = settings

@@ -311,9 +311,9 @@ fn outside_backend_has_plaintext_endpoints_and_no_address_route() {
             ..NodePods::default()
         });
         assert_eq!(
-            routes.outside_backend(backend, "n1"),
-            Some(vec![endpoint(expected.parse().unwrap(), true)])
+            routes.backend_endpoints(routes.gateway_backend(backend).unwrap(), "n1"),
+            [endpoint(expected.parse().unwrap(), true)]
         );
-        assert!(routes.is_empty() && routes.outside_backend("old", "n1").is_none());
+        assert!(routes.is_empty() && routes.gateway_backend("old").is_none());
     }
 }

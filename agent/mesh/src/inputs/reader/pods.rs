@@ -152,23 +152,6 @@ impl CatalogInputReader {
         })
     }
 
-    /// Returns the endpoints of a gateway's target if the target is a Kubernetes Service outside the mesh.
-    pub(crate) fn outside_backend(&self, target: &DiscoveryTarget) -> Option<KnownEndpoints> {
-        if target.place != ClusterPlace::Local {
-            return None;
-        }
-        let node = &self.config.node_name;
-        let plans = self.pods.outside_backend(&target.service, node)?;
-        let located = plans.into_iter().map(|plan| LocatedEndpoint {
-            plan,
-            locality: None,
-        });
-        Some(KnownEndpoints {
-            endpoints: located.collect(),
-            ..KnownEndpoints::default()
-        })
-    }
-
     /// Returns the Kubernetes Service's pods, plus any other catalog instances (machines or pods) with the same service
     /// name.
     fn service_endpoints(

@@ -1,4 +1,4 @@
-//! Determines when the listeners of a terminating Gateway pod close.
+//! Determines when the listeners of a terminating gateway pod close.
 //!
 //! The node's proxy serves the pod's connections, and would keep them alive until the pod's network disappears under a
 //! request. Closing the listeners earlier makes the proxy drain the connections while the pod's `preStop` hook waits.
@@ -9,8 +9,9 @@ use std::time::Duration;
 
 use crate::objects::WatchedPod;
 use crate::plan::gateway_api::{ACCEPT_PERIOD, GATEWAY_LABEL};
+use crate::plan::gateway_pods::KIND_LABEL;
 
-/// The monotonic time at which each terminating Gateway pod stops accepting connections, keyed by UID.
+/// The monotonic time at which each terminating gateway pod stops accepting connections, keyed by UID.
 #[derive(Default)]
 pub(crate) struct TerminatingGateways(BTreeMap<String, Duration>);
 
@@ -18,7 +19,10 @@ impl TerminatingGateways {
     /// Records the pods that have begun to terminate, and returns the UIDs of the pods that must drain now.
     pub(crate) fn draining(&mut self, pods: &[Arc<WatchedPod>], now: Duration) -> BTreeSet<String> {
         let terminating = pods.iter().map(|pod| &pod.metadata).filter(|pod| {
-            pod.deletion_timestamp.is_some() && pod.labels.contains_key(GATEWAY_LABEL)
+            pod.deletion_timestamp.is_some()
+                && [GATEWAY_LABEL, KIND_LABEL]
+                    .iter()
+                    .any(|label| pod.labels.contains_key(*label))
         });
         let deadlines = terminating.map(|pod| {
             let known = self.0.get(&pod.uid).copied();

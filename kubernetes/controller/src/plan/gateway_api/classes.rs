@@ -7,14 +7,17 @@ use crate::plan::ClusterPlanner;
 use crate::plan::status::condition;
 
 /// The features whose conformance tests all pass in `tests/python/kubernetes/gateway_api.py`. The Gateway API requires
-/// alphabetical order. `TCPRoute` and `TLSRoute` are missing because weft does not support their weighted backends.
-const SUPPORTED_FEATURES: [&str; 13] = [
+/// alphabetical order.
+const SUPPORTED_FEATURES: [&str; 18] = [
+    "BackendTLSPolicy",
+    "BackendTLSPolicySANValidation",
     "GRPCRoute",
     "Gateway",
     "GatewayAddressEmpty",
     "GatewayInfrastructurePropagation",
     "GatewayStaticAddresses",
     "HTTPRoute",
+    "HTTPRouteBackendProtocolH2C",
     "HTTPRouteDestinationPortMatching",
     "HTTPRouteHostRewrite",
     "HTTPRouteNamedRouteRule",
@@ -22,6 +25,8 @@ const SUPPORTED_FEATURES: [&str; 13] = [
     "HTTPRouteQueryParamMatching",
     "Mesh",
     "ReferenceGrant",
+    "TCPRoute",
+    "TLSRoute",
 ];
 
 impl ClusterPlanner<'_> {

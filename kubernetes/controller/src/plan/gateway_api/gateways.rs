@@ -4,8 +4,7 @@ use std::collections::BTreeSet;
 
 use weft_catalog::config_entry::Kind;
 use weft_catalog::config_entry::api_gateway::{ApiGateway, ApiListener, ConfigEntryReference};
-use weft_pod_records::{MeshPod, POD_META, POD_NODE_SUFFIX, PodService};
-use weft_proto::service_name::ServiceName;
+use weft_pod_records::{GatewayKind, MeshPod};
 
 use super::listeners::{self, PlannedListener};
 use super::workload::{
@@ -14,11 +13,9 @@ use super::workload::{
 use super::{GATEWAY_GROUP, GATEWAY_LABEL, GatewayApi, RouteParent, addresses};
 use crate::objects::custom::{GatewayListenerStatus, ResourceStatus};
 use crate::objects::gateway_api::{RouteGroupKind, WatchedClass, WatchedGateway};
-use crate::objects::{ClusterObjects, TextMap, WatchedPod, WatchedService};
+use crate::objects::{ClusterObjects, WatchedPod, WatchedService};
 use crate::plan::status::condition;
-use crate::plan::{
-    ClusterPlanner, ObjectProblem, ObjectReference, PlannedInstance, PlannedService,
-};
+use crate::plan::{ClusterPlanner, ObjectProblem, ObjectReference, PlannedService};
 
 /// Name of the listener for readiness probes. The names of a Gateway's own listeners cannot contain an underscore.
 const READINESS_LISTENER: &str = "weft_readiness";
@@ -91,7 +88,7 @@ impl<'a> PlannedGateway<'a> {
         let has_pod = objects
             .pods
             .iter()
-            .any(|pod| pod.metadata.labels.get(GATEWAY_LABEL) == Some(uid) && is_serving(pod));
+            .any(|pod| pod.metadata.labels.get(GATEWAY_LABEL) == Some(uid) && pod.is_serving());
         (!has_pod || self.service.is_none()).then(|| {
             let name = object_name(self.gateway);
             let why = format!("the Deployment and the Service {name} are not ready yet");
@@ -130,54 +127,20 @@ impl ClusterPlanner<'_> {
                 one.metadata.uid == *uid && one.metadata.namespace == pod.metadata.namespace
             })?;
         let name = self.gateway_name(gateway).ok()?;
-        let id = format!("{}-{}", pod.metadata.name, ServiceName::parse(&name).name());
         self.plan
             .node_names
             .get_mut(&pod.spec.node_name)?
             .insert(name.clone());
-        // Register the pod even before it has an address, because the servers send a gateway's private keys only to
-        // nodes that have an instance of the gateway.
-        let address = pod.status.pod_ips.first().map(|address| &address.ip);
-        let mut meta = TextMap::from([
-            (POD_META.to_owned(), pod.metadata.name.clone()),
-            ("k8s-namespace".to_owned(), pod.metadata.namespace.clone()),
-        ]);
-        meta.extend(self.owner_meta(&pod.metadata.namespace, &name));
-        let mut service = PlannedService {
-            kind: "api-gateway",
-            address: address.cloned().unwrap_or_default(),
+        let service = PlannedService {
             port: gateway.spec.listeners.first().map_or(0, |one| one.port),
-            meta,
             ..PlannedService::default()
         };
-        let key = service.set_name(&name, &id);
-        let critical_reason = (!is_serving(pod)).then_some("the pod is not ready");
-        let instance = PlannedInstance {
-            origin: ObjectReference::new("Pod", &pod.metadata),
-            node_address: pod.status.host_ip.clone(),
-            service,
-            critical_reason,
-        };
-        self.plan.instances.insert(
-            (format!("{}{POD_NODE_SUFFIX}", pod.spec.node_name), key),
-            instance,
-        );
-        let served = PodService {
-            id,
-            name,
-            ..PodService::default()
-        };
-        // Without a service, the node's proxy closes the pod's listeners and drains their connections.
-        let is_draining = self.gateways.draining_pods.contains(&pod.metadata.uid);
-        Some(MeshPod {
-            is_gateway: true,
-            services: Vec::from_iter((!is_draining).then_some(served)),
-            ..MeshPod::default()
-        })
+        Some(self.add_gateway_pod(pod, GatewayKind::Api, name, service, None))
     }
 
     pub(in crate::plan) fn add_gateways(&mut self, objects: &ClusterObjects) {
         self.add_classes(objects);
+        self.add_tls_policies();
         let gateways = std::mem::take(&mut self.gateways.gateways);
         for (at, planned) in gateways.iter().enumerate() {
             let name = self.gateway_name(planned.gateway);
@@ -301,8 +264,14 @@ impl ClusterPlanner<'_> {
         let of_listeners = listeners
             .iter()
             .filter_map(|one| one.problem().or(one.wrong_kind.as_ref()));
-        self.plan
-            .add_events(gateway, of_listeners.cloned().chain(of_gateway));
+        let ignored = gateway.spec.tls.backend.is_some().then(|| {
+            let why = "spec.tls.backend: weft presents no client certificate to backends";
+            ("NoEffect", why.to_owned())
+        });
+        self.plan.add_events(
+            gateway,
+            of_listeners.cloned().chain(of_gateway).chain(ignored),
+        );
     }
 
     /// Counts the routes that are attached to a listener. Both arguments are indices.
@@ -346,8 +315,4 @@ fn listener_status(
             condition(gateway, "Programmed", fault.as_ref().or(not_programmed)),
         ],
     }
-}
-
-fn is_serving(pod: &WatchedPod) -> bool {
-    pod.is_ready() && pod.metadata.deletion_timestamp.is_none()
 }

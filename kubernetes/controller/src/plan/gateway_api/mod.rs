@@ -15,16 +15,18 @@ mod routes;
 mod rules;
 #[cfg(test)]
 mod tests;
+mod tls_policies;
 mod workload;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use self::backends::BackendPort;
 use self::gateways::PlannedGateway;
+use self::tls_policies::PlannedTlsPolicy;
 pub(crate) use self::workload::{ACCEPT_PERIOD, GatewayWorkload, WorkloadObjects};
 use super::{ClusterPlan, ObjectProblem, ObjectReference, ObjectWarning};
 use crate::objects::gateway_api::{
     CoreReference, GATEWAY_GROUP, ParentReference, WatchedClass, WatchedGrant, WatchedRoute,
-    WatchedTlsPolicy,
 };
 use crate::objects::{ClusterObjects, CustomObject, ObjectMetadata, WatchedService};
 
@@ -38,11 +40,13 @@ pub(super) struct GatewayApi<'a> {
     gateways: Vec<PlannedGateway<'a>>,
     routes: Vec<AttachedRoute<'a>>,
     grants: Vec<&'a WatchedGrant>,
-    tls_policies: Vec<&'a WatchedTlsPolicy>,
-    /// The UIDs of the terminating Gateway pods that must stop accepting connections.
-    draining_pods: BTreeSet<String>,
+    tls_policies: Vec<PlannedTlsPolicy<'a>>,
+    /// The UIDs of the terminating gateway pods that must stop accepting connections.
+    pub(super) draining_pods: BTreeSet<String>,
     /// The UIDs of the Services outside the mesh that Gateways can route to.
     outside: BTreeSet<String>,
+    /// The ports of each Service that the routes of Gateways refer to.
+    backends: BTreeMap<(&'a str, &'a str), BTreeMap<u16, BackendPort>>,
     /// All Services, keyed by namespace and name.
     services: BTreeMap<(&'a str, &'a str), &'a WatchedService>,
     /// The ports of each Service that routes refer to, with the protocol that the route's kind implies.
@@ -72,7 +76,7 @@ impl<'a> GatewayApi<'a> {
                 .map(AsRef::as_ref)
                 .collect(),
             grants: watched.grants.iter().map(AsRef::as_ref).collect(),
-            tls_policies: watched.tls_policies.iter().map(AsRef::as_ref).collect(),
+            tls_policies: tls_policies::read(watched),
             draining_pods: watched.draining_pods.clone(),
             services: objects
                 .services
@@ -134,7 +138,9 @@ impl<'a> GatewayApi<'a> {
                     _ => "tcp",
                 });
             }
-            api.routes.push(AttachedRoute { route, parents });
+            let attached = AttachedRoute { route, parents };
+            api.add_backends(&attached);
+            api.routes.push(attached);
         }
         api
     }

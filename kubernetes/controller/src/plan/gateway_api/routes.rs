@@ -145,11 +145,6 @@ impl<'a> ClusterPlanner<'a> {
             });
             converted.rules.push(rule);
         }
-        if route.is_stream() && weighted_backends(route).count() > 1 {
-            let why =
-                "spec.rules[].backendRefs: weft supports only one backend with a weight above 0";
-            converted.unsupported = Some(("UnsupportedValue", why.to_owned()));
-        }
         converted
     }
 
@@ -188,27 +183,33 @@ impl<'a> ClusterPlanner<'a> {
         })
     }
 
-    /// Adds the `tcp-route` of a TCPRoute or a TLSRoute. The servers reject an entry with several backends, and keep
-    /// the route's previous entry.
+    /// Adds the `tcp-route` of a TCPRoute or a TLSRoute. An invalid backend keeps its share of the connections, which
+    /// are closed.
     fn add_stream_route(
         &mut self,
         route: &WatchedRoute,
         origin: &ObjectReference,
         parents: Vec<ConfigEntryReference>,
     ) {
-        let mut names: Vec<_> = weighted_backends(route)
-            .map(|backend| self.backend_name(route, backend, RouteCaller::Gateway).ok())
-            .collect();
-        if matches!(names[..], [] | [None]) {
+        let mut weights = BTreeMap::<Option<String>, u32>::new();
+        for backend in route.spec.backends().filter(|one| one.weight != Some(0)) {
+            let name = self.backend_name(route, backend, RouteCaller::Gateway);
+            let weight = weights.entry(name.ok()).or_default();
+            *weight = weight.saturating_add(backend.weight.unwrap_or(1));
+        }
+        if weights.keys().all(Option::is_none) {
             // A TCP port without a backend stays closed. A TLSRoute keeps its host names, so that its connections do
             // not reach the backend of a route with a wildcard.
             if route.kind == "TCPRoute" {
                 return;
             }
-            names = vec![None];
+            weights.insert(None, 1);
         }
-        let services = names.into_iter().map(|name| TcpService {
+        // A single backend needs no weight, which the servers accept only from cluster version 7 on.
+        let has_several = weights.len() > 1;
+        let services = weights.into_iter().map(|(name, weight)| TcpService {
             name: name.unwrap_or_else(|| self.no_backend(origin, "tcp")),
+            weight: has_several.then_some(weight),
             limits: None,
         });
         let entry = TcpRoute {
@@ -242,11 +243,4 @@ impl<'a> ClusterPlanner<'a> {
             name
         }
     }
-}
-
-fn weighted_backends(route: &WatchedRoute) -> impl Iterator<Item = &CoreReference> {
-    route
-        .spec
-        .backends()
-        .filter(|backend| backend.weight != Some(0))
 }

@@ -1,4 +1,5 @@
 mod streams;
+mod tls_policies;
 mod workloads;
 
 use serde_json::{Value, json};

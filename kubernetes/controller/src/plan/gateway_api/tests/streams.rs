@@ -14,7 +14,7 @@ fn listener(protocol: &str) -> Value {
 }
 
 /// Returns a cluster in which only the Service `shop/web` declares a protocol.
-fn with_listener(protocol: &str) -> TestCluster {
+pub(super) fn with_listener(protocol: &str) -> TestCluster {
     let mut cluster = cluster(listener(protocol));
     for service in &mut cluster.objects.services[1..] {
         Arc::make_mut(service).spec.ports[0].app_protocol.clear();
@@ -22,7 +22,7 @@ fn with_listener(protocol: &str) -> TestCluster {
     cluster
 }
 
-fn add_route(cluster: &mut TestCluster, kind: &str, path: &str, backends: &[&str]) {
+pub(super) fn add_route(cluster: &mut TestCluster, kind: &str, path: &str, backends: &[&str]) {
     let backends: Vec<_> = backends
         .iter()
         .map(|name| json!({"name": name, "port": 80}))
@@ -32,8 +32,16 @@ fn add_route(cluster: &mut TestCluster, kind: &str, path: &str, backends: &[&str
     cluster.gateway_object(kind, path, spec);
 }
 
-fn route_reasons(plan: &ClusterPlan, uid: &str) -> String {
+pub(super) fn route_reasons(plan: &ClusterPlan, uid: &str) -> String {
     reasons(&status(plan, uid)["parents"][0])
+}
+
+/// Returns port 80 of a Service in the routing record that gateways use.
+pub(super) fn backend_port(plan: &ClusterPlan, path: &str) -> Value {
+    let (namespace, _) = path.split_once('/').unwrap();
+    let record = &plan.keys[&ClusterKeys("kubernetes").routing(&format!("services/{namespace}/0"))];
+    let record: Value = serde_json::from_str(record).unwrap();
+    record["Services"][format!("{path}:80")]["Ports"][0].clone()
 }
 
 #[test]
@@ -74,7 +82,7 @@ fn tls_route_entries_are_ordered_by_age_across_namespaces() {
 }
 
 #[test]
-fn stream_route_needs_one_tcp_backend() {
+fn stream_route_needs_a_tcp_backend() {
     for (protocol, backends, expected, served) in [
         ("TCP", &["web"][..], "Accepted UnsupportedProtocol", ""),
         ("TCP", &["missing"], "Accepted BackendNotFound", ""),
@@ -83,12 +91,6 @@ fn stream_route_needs_one_tcp_backend() {
             &["missing"],
             "Accepted BackendNotFound",
             "weft-no-backend-tcp",
-        ),
-        (
-            "TCP",
-            &["next", "next"],
-            "UnsupportedValue ResolvedRefs",
-            "next",
         ),
     ] {
         let mut cluster = with_listener(protocol);
@@ -142,27 +144,43 @@ fn outside_backend_includes_the_hosts_of_its_endpoint_slices() {
 }
 
 #[test]
-fn outside_backend_that_needs_tls_or_http2_is_not_called() {
-    for (kind, app_protocol, has_policy) in [
-        ("HTTPRoute", "", true),
-        ("HTTPRoute", "https", false),
-        ("HTTPRoute", "kubernetes.io/h2c", false),
-        ("GRPCRoute", "", false),
+fn invalid_backend_of_a_stream_route_keeps_its_weight() {
+    let mut cluster = with_listener("TCP");
+    let backend = |name, weight| json!({"name": name, "port": 80, "weight": weight});
+    let backends = [
+        backend("next", 70),
+        backend("missing", 20),
+        backend("next", 10),
+        backend("web", 0),
+    ];
+    let spec = json!({"parentRefs": [{"name": "edge"}], "rules": [{"backendRefs": backends}]});
+    cluster.gateway_object("TCPRoute", "shop/r", spec);
+    assert_eq!(
+        entry(&cluster.plan(), "tcp-route")["Services"],
+        json!([{"Name": "weft-no-backend-tcp", "Weight": 20}, {"Name": "next", "Weight": 80}])
+    );
+}
+
+#[test]
+fn outside_backend_uses_http2_for_grpc_and_needs_a_policy_for_tls() {
+    for (kind, app_protocol, reason, protocol) in [
+        ("HTTPRoute", "https", "UnsupportedProtocol", ""),
+        ("HTTPRoute", "kubernetes.io/h2c", "ResolvedRefs", "Http2"),
+        ("GRPCRoute", "", "ResolvedRefs", "Http2"),
     ] {
         let mut cluster = with_listener("HTTP");
         Arc::make_mut(&mut cluster.objects.services[3]).spec.ports[0].app_protocol =
             app_protocol.to_owned();
-        if has_policy {
-            let spec = json!({"targetRefs": [{"kind": "Service", "name": "old"}]});
-            cluster.gateway_object("BackendTLSPolicy", "plain/tls", spec);
-        }
         add_route(&mut cluster, kind, "plain/r", &["old"]);
         let plan = cluster.plan();
         assert_eq!(
             route_reasons(&plan, &format!("plain-r{kind}")),
-            "Accepted UnsupportedProtocol"
+            format!("Accepted {reason}")
         );
-        assert!(entry(&plan, "http-route")["Rules"][0]["Services"][0].is_null());
+        assert_eq!(
+            text(&backend_port(&plan, "plain/old")["Protocol"]),
+            protocol
+        );
     }
 }
 
