@@ -80,12 +80,30 @@ pub(super) fn behind_published_port(
     })
 }
 
+/// A service in the caller's datacenter.
+#[derive(Clone, Debug)]
+pub(super) struct LocalService {
+    name: String,
+    datacenter: String,
+}
+
+impl LocalService {
+    pub(super) fn new(caller: &MeshService, name: &str) -> Option<Self> {
+        let SpiffeId::Service { datacenter, .. } = &caller.identity.spiffe else {
+            return None;
+        };
+        Some(Self {
+            name: name.to_owned(),
+            datacenter: datacenter.clone(),
+        })
+    }
+}
+
 /// The scope of the service whose container address was called.
 #[derive(Clone, Debug)]
 pub(super) struct CallScope {
     scope: ServiceScope,
-    service: String,
-    datacenter: String,
+    service: LocalService,
 }
 
 impl CallScope {
@@ -94,13 +112,9 @@ impl CallScope {
         service: &str,
         scope: Option<ServiceScope>,
     ) -> Option<Self> {
-        let SpiffeId::Service { datacenter, .. } = &caller.identity.spiffe else {
-            return None;
-        };
         Some(Self {
             scope: scope?,
-            service: service.to_owned(),
-            datacenter: datacenter.clone(),
+            service: LocalService::new(caller, service)?,
         })
     }
 
@@ -108,10 +122,10 @@ impl CallScope {
     fn covers(&self, target: &UpstreamTarget) -> bool {
         let is_elsewhere = match &target.server_name {
             ServerName::DnsName(name) => MeshServerName::parse(name.as_ref())
-                .is_some_and(|name| name.is_external || name.place != self.datacenter),
+                .is_some_and(|name| name.is_external || name.place != self.service.datacenter),
             _ => false,
         };
-        !is_elsewhere && target.service.eq_ignore_ascii_case(&self.service)
+        !is_elsewhere && target.service.eq_ignore_ascii_case(&self.service.name)
     }
 }
 
@@ -122,6 +136,8 @@ pub(super) struct ContainerCall {
     /// Proxy id of the container at the called address, or `None` if the address is a service address.
     pub(super) instance: Option<Arc<str>>,
     pub(super) scope: Option<CallScope>,
+    /// The service that Kubernetes itself routes `to` to, if the call is from a pod to an address of the cluster.
+    pub(super) kubernetes_service: Option<LocalService>,
 }
 
 /// Destination for the next attempt of a call.
@@ -140,6 +156,7 @@ impl ContainerCall {
             to,
             instance: None,
             scope: None,
+            kubernetes_service: None,
         }
     }
 
@@ -173,7 +190,43 @@ impl ContainerCall {
     ) -> InstanceChoice<'a> {
         self.called_instance(config, branch, tried)
             .or_else(|| self.called_pod(branch, tried))
+            .or_else(|| {
+                let (target, endpoint) = self.kubernetes_fallback(branch)?;
+                Some(if tried.is_empty() {
+                    InstanceChoice::Called(target, endpoint)
+                } else {
+                    InstanceChoice::Failed
+                })
+            })
             .unwrap_or(InstanceChoice::Balanced)
+    }
+
+    /// Returns the called address as the only endpoint, if the proxy knows no instance of a Kubernetes Service.
+    ///
+    /// kube-proxy may learn of a new pod before this node's agent does (ADR 79). The connection still uses mTLS, so
+    /// only an instance of the service can accept it.
+    pub(super) fn kubernetes_fallback<'a>(
+        &self,
+        branch: &'a UpstreamBranch,
+    ) -> Option<(&'a UpstreamTarget, Endpoint)> {
+        let service = self.kubernetes_service.as_ref()?;
+        let target = branch.targets.first()?;
+        let is_empty = |target: &UpstreamTarget| target.balancer.endpoints().is_empty();
+        if !branch.targets.iter().all(is_empty)
+            || target.is_outside_mesh
+            || !is_whole_service(target, service)
+        {
+            return None;
+        }
+        let endpoint = Endpoint {
+            address: self.to,
+            weight: 1,
+            local_proxy_id: None,
+            state: Arc::default(),
+            behind: None,
+            is_plaintext: false,
+        };
+        Some((target, endpoint))
     }
 
     /// Selects the called pod if the target's endpoint has port 0, which represents any port that the pod does not
@@ -238,10 +291,14 @@ impl ContainerCall {
         if is_replaceable && inbound.http.is_some() {
             return None;
         }
+        let is_called_service = || {
+            LocalService::new(called, &called.name)
+                .is_some_and(|own| is_whole_service(target, &own))
+        };
         let endpoint = match listed {
             Some(listed) => listed.clone(),
             // The instance is missing from the endpoints only because it is unhealthy, so call it anyway.
-            None if !has_failover && is_whole_service(target, called) => Endpoint {
+            None if !has_failover && is_called_service() => Endpoint {
                 address: inbound.bind,
                 weight: 1,
                 local_proxy_id: self.instance.clone(),
@@ -279,16 +336,14 @@ pub(super) fn port_at(
     }
 }
 
-/// Returns `true` if `target` is the service of `called` in the same datacenter, without a subset.
-fn is_whole_service(target: &UpstreamTarget, called: &MeshService) -> bool {
-    let (ServerName::DnsName(name), SpiffeId::Service { datacenter, .. }) =
-        (&target.server_name, &called.identity.spiffe)
-    else {
+/// Returns `true` if `target` is `service`, without a subset.
+fn is_whole_service(target: &UpstreamTarget, service: &LocalService) -> bool {
+    let ServerName::DnsName(name) = &target.server_name else {
         return false;
     };
     MeshServerName::parse(name.as_ref()).is_some_and(|name| {
         !name.is_external
-            && name.place == datacenter
-            && name.key().eq_ignore_ascii_case(&called.name)
+            && name.place == service.datacenter
+            && name.key().eq_ignore_ascii_case(&service.name)
     })
 }

@@ -13,7 +13,9 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use super::RefusalCause;
-use super::container_call::{CallScope, CalledAddress, ContainerCall, behind_published_port};
+use super::container_call::{
+    CallScope, CalledAddress, ContainerCall, LocalService, behind_published_port,
+};
 use super::context::ShardContext;
 use crate::config::{
     CaptureListener, MeshService, OutboundListener, PassthroughGateway, PassthroughRoute,
@@ -148,6 +150,7 @@ impl DestinationResolver {
                 scope: called.container().and_then(|container| {
                     CallScope::new(service, &called.name, container.plan.scope)
                 }),
+                kubernetes_service: None,
             },
         )
         .await
@@ -159,7 +162,7 @@ impl DestinationResolver {
         service: &MeshService,
         captured: &CaptureListener,
         address: IpAddr,
-        call: ContainerCall,
+        mut call: ContainerCall,
     ) -> Result<CallDestination, RefusalCause> {
         let policy = self.context.config().egress.clone();
         let serving = policy.map_or(Ok(address), |policy| {
@@ -170,6 +173,9 @@ impl DestinationResolver {
             .upstream_lookups
             .outbound_of(&self.context, &service.id, captured, address, call.to)
             .await?;
+        if !is_virtual(call.to.ip()) && self.is_in_mesh(&service, call.to) {
+            call.kubernetes_service = LocalService::new(&service, &outbound.destination);
+        }
         Ok(CallDestination::Upstream(service, outbound, call))
     }
 

@@ -310,6 +310,15 @@ impl CallHolder {
         let config = self.shard.context.config().clone();
         let mut candidates = Vec::new();
         for branch in &outbound.branches {
+            if let Some((target, endpoint)) = call.kubernetes_fallback(branch) {
+                let pools = &self.shard.connector.pools;
+                let connecting =
+                    pools.connect_endpoint(service, target, &endpoint, branch.connect_timeout);
+                if connecting.await.is_ok() {
+                    return Ok(());
+                }
+                continue;
+            }
             if let InstanceChoice::Called(target, endpoint) = call.choose(&config, branch, &[]) {
                 let is_only_one = matches!(
                     call.choose(&config, branch, &[endpoint.key()]),

@@ -22,9 +22,18 @@ class Changes(TextChecks):
         self.cluster, self.report = cluster, report
         self.colours = ["blue", "green"]
         self.setting = "without weft"
+        self.revision = 0
 
     def steps(self):
-        return [self.deploy, self.without_weft, self.install, self.labels, self.with_weft, self.silent_node]
+        return [
+            self.deploy,
+            self.without_weft,
+            self.install,
+            self.labels,
+            self.with_weft,
+            self.silent_node,
+            self.upgrades,
+        ]
 
     def deploy(self):
         cluster = self.cluster
@@ -66,8 +75,10 @@ class Changes(TextChecks):
                 wait = change()
                 time.sleep(PAUSE_SECONDS if paused else 1)
             wait()
-        pause = f", the agent of {paused} paused" if paused else ""
-        self.report.check(f"no request fails: {name}, {self.setting}{pause}", printed, ["enough calls"])
+        self.report.check(f"no request fails: {name}, {self.described(paused)}", printed, ["enough calls"])
+
+    def described(self, paused):
+        return f"{self.setting}, the agent of {paused} paused" if paused else self.setting
 
     def without_weft(self):
         self.check("a new selector", "live/", self.switch)
@@ -83,7 +94,25 @@ class Changes(TextChecks):
             self.check("a rolling update", "api/", self.roll, paused)
         for paused in (None, CALLER):
             self.check("a node drain", "api/", self.drain, paused)
-        self.scale_to_zero()
+        for paused in (None, CALLED, CALLER):
+            self.scale_to_zero(paused)
+
+    def upgrades(self):
+        for paused in (None, CALLED, CALLER):
+            self.check("an upgrade of weft", "api/", self.upgrade, paused)
+
+    def upgrade(self):
+        """Replaces all pods of weft. The scenario `upgrade` starts from an earlier release instead."""
+        self.revision += 1
+        values = f"podAnnotations.revision=r{self.revision}"
+        self.cluster.helm("upgrade", "--reuse-values", "--set", values, "--wait=hookOnly")
+        workloads = (
+            "statefulset/weft-server",
+            "deployment/weft-controller",
+            "daemonset/weft-agent",
+            "daemonset/weft-proxy",
+        )
+        return lambda: self.cluster.rolled_out("weft", *workloads)
 
     def labels(self):
         for paused in (CALLED, CALLER):
@@ -146,20 +175,26 @@ class Changes(TextChecks):
 
         return wait
 
-    def scale_to_zero(self):
-        """Calls fail while there is no pod, so traffic starts once the first pod is ready again."""
+    def scale_to_zero(self, paused=None):
+        """Calls fail while there is no pod, so traffic starts once kube-proxy routes to the first pod again."""
         cluster = self.cluster
         cluster.kubectl("shop", "scale", "deployment/api", "--replicas=0")
         cluster.kubectl("shop", "wait", "--for=delete", "pods", "-l", "app=api", PATIENCE)
         self.now(f"a Service without pods refuses calls, {self.setting}", cluster.get("web", "api/"), "Refused")
-        cluster.kubectl("shop", "scale", "deployment/api", "--replicas=1")
-        until(lambda: ":8000/" in cluster.get("web", "api/"))
+        address = cluster.kubectl("shop", "get", "service/api", "-o", "jsonpath={.spec.clusterIP}")
+        # A pod cannot start while the agent of its own node is paused.
+        with cluster.paused_agent(paused) if paused == CALLER else contextlib.nullcontext():
+            cluster.kubectl("shop", "scale", "deployment/api", "--replicas=1")
+            cluster.rolled_out("shop", "deployment/api")
+            until(lambda: "Refused" in cluster.get_from(CALLER, f"{address}/"), False)
+            name = f"the first call after scaling up from zero succeeds, {self.described(paused)}"
+            self.now(name, cluster.get("web", "api/"), ":8000/")
 
         def scale():
             cluster.kubectl("shop", "scale", "deployment/api", "--replicas=2")
             return self.api_settled
 
-        self.check("scaling up from zero", "api/", scale)
+        self.check("scaling up", "api/", scale, paused)
 
     def silent_node(self):
         cluster = self.cluster

@@ -98,7 +98,8 @@ impl EndpointConnector {
                 }
             }
         }
-        Err(match last {
+        let is_fallback = call.is_some_and(|call| call.kubernetes_fallback(branch).is_some());
+        Err(match last.filter(|_| !is_fallback) {
             Some(cause) if branch.is_outside_mesh() => cause.of_gateway(&outbound.destination),
             Some(cause) => cause,
             None => no_endpoint(branch, outbound),

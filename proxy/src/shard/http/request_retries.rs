@@ -250,6 +250,11 @@ impl ProxyShard {
                 AttemptOutcome::Unprocessed(refused) => {
                     let took = self.context.clock.monotonic().saturating_sub(now);
                     unprocessed.record(refused.reason, took);
+                    let refused = if call.is_kubernetes_fallback() {
+                        call.no_endpoint()
+                    } else {
+                        refused
+                    };
                     if unprocessed.allows_another() && flow.can_restart() {
                         last = Some(refused);
                         continue;
@@ -307,6 +312,11 @@ impl<'a> RoutedRequest<'a> {
         // All endpoints have been tried. Start over, because an endpoint may have recovered.
         tried.clear();
         picker.pick(self.branch, self.container_call, tried, now, self.hashed)
+    }
+
+    fn is_kubernetes_fallback(&self) -> bool {
+        self.container_call
+            .is_some_and(|call| call.kubernetes_fallback(self.branch).is_some())
     }
 
     fn no_endpoint(&self) -> ErrorResponse {

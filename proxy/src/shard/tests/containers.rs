@@ -6,7 +6,8 @@ use super::*;
 use crate::config::{CapturedContainer, HttpSettings, IDLE_TIMEOUT, UpstreamBranch};
 use crate::plan::{ContainerPlan, FormerAddress};
 use crate::shard::container_call::{
-    CallScope, CalledAddress, ContainerCall, InstanceChoice, behind_published_port, port_at,
+    CallScope, CalledAddress, ContainerCall, InstanceChoice, LocalService, behind_published_port,
+    port_at,
 };
 use crate::shard::destinations::upstream_at;
 use crate::shard::picker::EndpointPicker;
@@ -77,6 +78,7 @@ impl TwoServices {
             to: address("172.18.0.2:5432"),
             instance: Some(self.db.id.clone()),
             scope: None,
+            kubernetes_service: None,
         };
         let branch = UpstreamBranch {
             targets,
@@ -112,6 +114,7 @@ async fn scoped_attempts(
         to: address("172.18.0.2:5432"),
         instance: is_running.then(|| services.db.id.clone()),
         scope: CallScope::new(&services.web, "db", scope),
+        kubernetes_service: None,
     };
     let targets = targets
         .iter()
@@ -129,6 +132,48 @@ async fn scoped_attempts(
         reached.push(endpoint.local_proxy_id.unwrap_or_else(|| "remote".into()));
     }
     reached.join(" ")
+}
+
+#[tokio::test]
+async fn kubernetes_service_without_known_instance_is_called_at_its_own_address() {
+    const SUBSET: &str = "v2.db.default.dc1.internal.test.consul";
+    const OTHER_DATACENTER: &str = "db.default.dc2.internal.test.consul";
+    let services = TwoServices::new(None).await;
+    let picker = EndpointPicker::new(fixtures::context());
+    let attempts = |service: Option<&str>, targets: &[(&'static str, &[&str])]| {
+        let call = ContainerCall {
+            kubernetes_service: service.and_then(|name| LocalService::new(&services.web, name)),
+            ..ContainerCall::to_service(address("10.96.0.7:80"))
+        };
+        let targets = targets
+            .iter()
+            .map(|(name, healthy)| services.target(name, healthy, BalancingPolicy::default()));
+        let branch = UpstreamBranch {
+            targets: targets.collect(),
+            ..UpstreamBranch::default()
+        };
+        let mut tried = Vec::new();
+        let mut reached = Vec::new();
+        while let Some((_, endpoint)) =
+            picker.pick(&branch, Some(&call), &tried, Duration::ZERO, None)
+        {
+            assert!(!endpoint.is_plaintext);
+            tried.push(endpoint.key());
+            reached.push(endpoint.address.to_string());
+        }
+        reached.join(" ")
+    };
+    let db = Some("db");
+
+    assert_eq!(attempts(db, &[(WHOLE_SERVICE, &[])]), "10.96.0.7:80");
+    assert_eq!(attempts(db, &[(WHOLE_SERVICE, &["remote"])]), "127.0.0.1:1");
+    let failover = [(WHOLE_SERVICE, &[][..]), (OTHER_DATACENTER, &["remote"])];
+    assert_eq!(attempts(db, &failover), "127.0.0.1:1");
+    // kube-proxy knows nothing of subsets, redirects and virtual addresses.
+    assert_eq!(attempts(db, &[(SUBSET, &[])]), "");
+    assert_eq!(attempts(db, &[(OTHER_DATACENTER, &[])]), "");
+    assert_eq!(attempts(Some("redirected"), &[(WHOLE_SERVICE, &[])]), "");
+    assert_eq!(attempts(None, &[(WHOLE_SERVICE, &[])]), "");
 }
 
 #[tokio::test]
