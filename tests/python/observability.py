@@ -26,8 +26,11 @@ del COMPOSED["proxy"], COMPOSED["capture"]
 COMPOSED["tracing"]["network_mode"] = "service:agent"
 # Without the second cluster, which Prometheus does not observe.
 SERVICES = {name: service for name, service in COMPOSED.items() if "peers" not in service.get("profiles", [])}
-ADDRESSES = {name: service["networks"]["shop"]["ipv4_address"] for name, service in SERVICES.items()
-             if "ipv4_address" in service.get("networks", {}).get("shop", {})}
+ADDRESSES = {
+    name: service["networks"]["shop"]["ipv4_address"]
+    for name, service in SERVICES.items()
+    if "ipv4_address" in service.get("networks", {}).get("shop", {})
+}
 PROMETHEUS = "http://127.0.0.1:9090/api/v1"
 PATIENCE_SECONDS = 100
 
@@ -108,14 +111,18 @@ def fetch(url):
 def trouble():
     """What the panels about failures are for, and what hardly anybody does in the shop."""
     web, api = ADDRESSES["agent"], ADDRESSES["agent-api"]
-    fetch(f"http://{web}:8080/peek")                             # an intention denies it
-    fetch(f"http://{web}:8500/v1/catalog/nodes?dc=elsewhere")    # 500
-    fetch(f"http://{api}:21000/")                                # no certificate
-    subprocess.run(["dig", f"@{web}", "-p", "8600", "+short", "+tries=1", "+time=1", "api.service.consul"], stdout=subprocess.DEVNULL)
+    fetch(f"http://{web}:8080/peek")  # an intention denies it
+    fetch(f"http://{web}:8500/v1/catalog/nodes?dc=elsewhere")  # 500
+    fetch(f"http://{api}:21000/")  # no certificate
+    subprocess.run(
+        ["dig", f"@{web}", "-p", "8600", "+short", "+tries=1", "+time=1", "api.service.consul"],
+        stdout=subprocess.DEVNULL,
+    )
 
 
 def outage():
     """Takes the API out of service until a call has failed. Otherwise calls fail only by chance, while the shop starts."""
+
     def maintenance(enable):
         url = f"http://{ADDRESSES['agent-api']}:8500/v1/agent/maintenance?enable={enable}"
         urllib.request.urlopen(urllib.request.Request(url, method="PUT"), timeout=5).close()
@@ -164,7 +171,12 @@ def conditions():
 def rules():
     """Alerts that Prometheus could not evaluate."""
     groups = json.loads(fetch(f"{PROMETHEUS}/rules")[1])["data"]["groups"]
-    return [f"{rule['name']}: {rule.get('lastError')}" for group in groups for rule in group["rules"] if rule["health"] != "ok"]
+    return [
+        f"{rule['name']}: {rule.get('lastError')}"
+        for group in groups
+        for rule in group["rules"]
+        if rule["health"] != "ok"
+    ]
 
 
 def runbooks():
@@ -190,9 +202,21 @@ def main():
     print(f"ok    the shop is open after {time.monotonic() - BEGUN:.0f} s", flush=True)
     outage()
 
-    asked = dict([*panels(), *conditions(), ("spans of proxies", "weft_proxy_spans_total > 0"),
-                  ("agents", f"count(up == 1) == {sum(name.startswith(('agent', 'server')) for name in ADDRESSES)}")])
-    everything = {"$__rate_interval": "20s", "$datacenter": ".*", "$instance": ".*", "$source": ".*", "$destination": ".*"}
+    asked = dict(
+        [
+            *panels(),
+            *conditions(),
+            ("spans of proxies", "weft_proxy_spans_total > 0"),
+            ("agents", f"count(up == 1) == {sum(name.startswith(('agent', 'server')) for name in ADDRESSES)}"),
+        ]
+    )
+    everything = {
+        "$__rate_interval": "20s",
+        "$datacenter": ".*",
+        "$instance": ".*",
+        "$source": ".*",
+        "$destination": ".*",
+    }
     for what, expression in asked.items():
         for variable, value in everything.items():
             expression = expression.replace(variable, value)
@@ -202,10 +226,14 @@ def main():
         trouble()
         time.sleep(1)
         open_questions = {what: expression for what, expression in open_questions.items() if ask(expression)}
-    problems += [f"{what}: {ask(expression) or 'late'}: {expression}" for what, expression in open_questions.items()] + rules()
+    problems += [
+        f"{what}: {ask(expression) or 'late'}: {expression}" for what, expression in open_questions.items()
+    ] + rules()
     for problem in problems:
         print(f"FAIL  {problem}")
-    print(f"{'FAIL' if problems else 'ok  '}  {len(asked)} queries of panels and alerts after {time.monotonic() - BEGUN:.0f} s")
+    print(
+        f"{'FAIL' if problems else 'ok  '}  {len(asked)} queries of panels and alerts after {time.monotonic() - BEGUN:.0f} s"
+    )
     sys.exit(1 if problems else 0)
 
 

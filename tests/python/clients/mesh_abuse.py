@@ -133,9 +133,13 @@ def abuse(part):
     bystander = Bystander(9702)
     bystander.start()
     before = resident(agent)
-    for name, frames in [("streams that are reset at once", reset_at_once), ("a head without end", head_without_end),
-                         ("data without content", nothing_again_and_again), ("settings", settings_without_end),
-                         ("pings", questions_without_end)]:
+    for name, frames in [
+        ("streams that are reset at once", reset_at_once),
+        ("a head without end", head_without_end),
+        ("data without content", nothing_again_and_again),
+        ("settings", settings_without_end),
+        ("pings", questions_without_end),
+    ]:
         part.report.check(f"{name}: ended", attack(9701, frames()), True)
 
     request = b"GET / HTTP/1.1\r\nHost: a\r\nX: %s\r\n\r\n"
@@ -167,6 +171,8 @@ def abuse(part):
 
     bystander.over.set()
     bystander.join(SOON)
-    part.report.check("another service answers all the while", (bystander.failures, bystander.answers > 100), ([], True))
+    part.report.check(
+        "another service answers all the while", (bystander.failures, bystander.answers > 100), ([], True)
+    )
     grown = resident(agent) - before
     part.report.check(f"the agent stays small (+{grown:.0f} MiB)", grown < GROWN_MIB, True)

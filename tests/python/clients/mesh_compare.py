@@ -14,7 +14,9 @@ from .mesh_hosts import ENVOY
 ADDRESS = "127.0.91.6"
 APPLICATION, MESH, PEER = 9811, 9812, 9813
 # Of one hop, or of one proxy's own.
-OWN = re.compile(r"x-envoy-|x-weft-|x-request-id$|x-forwarded-|connection$|keep-alive$|date$|server$|transfer-encoding$|traceparent$|tracestate$|host$")
+OWN = re.compile(
+    r"x-envoy-|x-weft-|x-request-id$|x-forwarded-|connection$|keep-alive$|date$|server$|transfer-encoding$|traceparent$|tracestate$|host$"
+)
 
 
 def get(path="", *fields, method="GET", body=""):
@@ -44,7 +46,10 @@ CASES = {
     "a NUL": get("a%00b"),
     "a fragment": get("a#b"),
     # Methods.
-    **{f"method {method}": get("m", "Content-Length: 0", method=method) for method in ("POST", "PUT", "PATCH", "DELETE", "OPTIONS")},
+    **{
+        f"method {method}": get("m", "Content-Length: 0", method=method)
+        for method in ("POST", "PUT", "PATCH", "DELETE", "OPTIONS")
+    },
     "method HEAD": get("head", method="HEAD"),
     "an unknown method": get("m", method="PURGE"),
     "OPTIONS of all": b"OPTIONS * HTTP/1.1\r\nHost: shop\r\n\r\n",
@@ -53,7 +58,9 @@ CASES = {
     "a body": get("echo", "Content-Length: 5", method="POST", body="hello"),
     "a body of GET": get("echo", "Content-Length: 5", body="hello"),
     "chunks": get("echo", "Transfer-Encoding: chunked", method="POST", body="5\r\nhello\r\n6\r\n world\r\n0\r\n\r\n"),
-    "chunks with extensions": get("echo", "Transfer-Encoding: chunked", method="POST", body="5;a=b\r\nhello\r\n0\r\n\r\n"),
+    "chunks with extensions": get(
+        "echo", "Transfer-Encoding: chunked", method="POST", body="5;a=b\r\nhello\r\n0\r\n\r\n"
+    ),
     "no chunks": get("echo", "Transfer-Encoding: chunked", method="POST", body="0\r\n\r\n"),
     "100-continue": get("echo", "Expect: 100-continue", "Content-Length: 5", method="POST", body="hello"),
     # Fields.
@@ -77,7 +84,10 @@ CASES = {
     "HTTP/1.0": b"GET /old HTTP/1.0\r\nHost: shop\r\n\r\n",
     "the last request": get("last", "Connection: close"),
     # Answers.
-    **{f"status {status}": get(f"status/{status}") for status in (200, 201, 204, 301, 304, 400, 404, 418, 429, 500, 503)},
+    **{
+        f"status {status}": get(f"status/{status}")
+        for status in (200, 201, 204, 301, 304, 400, 404, 418, 429, 500, 503)
+    },
     "chunks back": get("chunked"),
     "until the end": get("until-close"),
     "two cookies back": get("cookies"),
@@ -111,7 +121,9 @@ class Application(http.server.BaseHTTPRequestHandler):
                 body += self.rfile.read(size)
                 self.rfile.readline()
             self.rfile.readline()
-        fields = sorted(f"{name.lower()}: {value}" for name, value in self.headers.items() if not OWN.match(name.lower()))
+        fields = sorted(
+            f"{name.lower()}: {value}" for name, value in self.headers.items() if not OWN.match(name.lower())
+        )
         # It says the same as none.
         fields = [field for field in fields if field != "content-length: 0"]
         seen = json.dumps([self.command, self.path, self.headers.get("Host"), fields, body.decode("latin1")]).encode()
@@ -155,21 +167,23 @@ def answer(port, raw):
         except OSError:
             pass
     while match := re.match(rb"HTTP/1\.1 (\d+)[^\r\n]*\r\n((?:[^\r\n]+\r\n)*)\r\n", heard):
-        heard = heard[match.end():]
+        heard = heard[match.end() :]
         status = int(match[1])
         if status >= 200:
             break
     else:
         return "nothing"
     fields = [line.split(": ", 1) for line in match[2].decode("latin1").splitlines()]
-    fields = {name.lower(): value for name, value in fields} | {"set-cookie": [v for n, v in fields if n.lower() == "set-cookie"]}
+    fields = {name.lower(): value for name, value in fields} | {
+        "set-cookie": [v for n, v in fields if n.lower() == "set-cookie"]
+    }
     is_chunked = fields.get("transfer-encoding") == "chunked"
     if is_chunked:
         body = b""
         while heard:
             size, _, rest = heard.partition(b"\r\n")
             size = int(size, 16)
-            body, heard = body + rest[:size], rest[size + 2:] if size else b""
+            body, heard = body + rest[:size], rest[size + 2 :] if size else b""
         heard = body
     # An error that the application did not make.
     if status >= 400 and b'"shop"' not in heard and b"other" not in heard:
@@ -182,20 +196,57 @@ def envoy(part):
     address = lambda port: {"socket_address": {"address": ADDRESS, "port_value": port}}
     manager = {
         "@type": "type.googleapis.com/envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager",
-        "stat_prefix": "shop", "normalize_path": True,
-        "http_filters": [{"name": "envoy.filters.http.router", "typed_config": {
-            "@type": "type.googleapis.com/envoy.extensions.filters.http.router.v3.Router"}}],
-        "route_config": {"virtual_hosts": [{"name": "shop", "domains": ["*"], "routes": [
-            {"match": {"prefix": "/"}, "route": {"cluster": "shop"}}]}]},
+        "stat_prefix": "shop",
+        "normalize_path": True,
+        "http_filters": [
+            {
+                "name": "envoy.filters.http.router",
+                "typed_config": {"@type": "type.googleapis.com/envoy.extensions.filters.http.router.v3.Router"},
+            }
+        ],
+        "route_config": {
+            "virtual_hosts": [
+                {"name": "shop", "domains": ["*"], "routes": [{"match": {"prefix": "/"}, "route": {"cluster": "shop"}}]}
+            ]
+        },
     }
     configuration = part.folder / "envoy-compare.json"
-    configuration.write_text(json.dumps({"static_resources": {
-        "listeners": [{"address": address(PEER), "filter_chains": [{"filters": [
-            {"name": "envoy.filters.network.http_connection_manager", "typed_config": manager}]}]}],
-        "clusters": [{"name": "shop", "connect_timeout": "5s", "load_assignment": {"cluster_name": "shop", "endpoints": [
-            {"lb_endpoints": [{"endpoint": {"address": address(APPLICATION)}}]}]}}],
-    }}))
-    part.run("envoy-compare", [ENVOY, "-c", str(configuration), "--concurrency", "1", "--disable-hot-restart", "-l", "warn"])
+    configuration.write_text(
+        json.dumps(
+            {
+                "static_resources": {
+                    "listeners": [
+                        {
+                            "address": address(PEER),
+                            "filter_chains": [
+                                {
+                                    "filters": [
+                                        {
+                                            "name": "envoy.filters.network.http_connection_manager",
+                                            "typed_config": manager,
+                                        }
+                                    ]
+                                }
+                            ],
+                        }
+                    ],
+                    "clusters": [
+                        {
+                            "name": "shop",
+                            "connect_timeout": "5s",
+                            "load_assignment": {
+                                "cluster_name": "shop",
+                                "endpoints": [{"lb_endpoints": [{"endpoint": {"address": address(APPLICATION)}}]}],
+                            },
+                        }
+                    ],
+                }
+            }
+        )
+    )
+    part.run(
+        "envoy-compare", [ENVOY, "-c", str(configuration), "--concurrency", "1", "--disable-hot-restart", "-l", "warn"]
+    )
 
 
 def compare(part):

@@ -67,7 +67,10 @@ def postgres(part, agent):
     made = output([*as_user, f"{programs}/initdb", "-D", f"{folder}/data", "-U", "app", "-A", "trust", "--no-sync"])
     if not os.path.exists(f"{folder}/data/PG_VERSION"):
         raise RuntimeError(made.decode())
-    part.run("postgres", [*as_user, f"{programs}/postgres", "-D", f"{folder}/data", "-h", ADDRESS, "-p", "9432", "-k", folder, "-F"])
+    part.run(
+        "postgres",
+        [*as_user, f"{programs}/postgres", "-D", f"{folder}/data", "-h", ADDRESS, "-p", "9432", "-k", folder, "-F"],
+    )
 
     at = ["-h", ADDRESS, "-p", "9501", "-U", "app"]
     psql = ["psql", *at, "-d", "postgres", "-qAtX"]
@@ -92,8 +95,11 @@ def postgres(part, agent):
 
     output(["pgbench", *at, "-i", "-q", "postgres"])
     (part.folder / "pipelined.sql").write_text(PIPELINED)
-    for name, how in [("sessions of many clients", ["-S"]), ("a session for each transaction", ["-S", "-C"]),
-                      ("pipelines", ["-M", "extended", "-f", str(part.folder / "pipelined.sql")])]:
+    for name, how in [
+        ("sessions of many clients", ["-S"]),
+        ("a session for each transaction", ["-S", "-C"]),
+        ("pipelines", ["-M", "extended", "-f", str(part.folder / "pipelined.sql")]),
+    ]:
         said = output(["pgbench", *at, "-n", "-c", "8", "-j", "2", "-t", "50", *how, "postgres"]).decode()
         done = [line.split(": ")[1] for line in said.splitlines() if line.startswith("number of transactions actually")]
         part.report.check(f"postgres: {name}", done or said, ["400/400"])

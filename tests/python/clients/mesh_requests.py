@@ -25,8 +25,21 @@ def library(name, package):
     """A Python library, installed once outside the tree."""
     folder = CLIENTS / "mesh" / package.replace("==", "-")
     if not (folder / "ready").exists():
-        subprocess.run([sys.executable, "-m", "pip", "install", "-q", "--disable-pip-version-check", "--root-user-action=ignore", "--target",
-                        str(folder), package], check=True)
+        subprocess.run(
+            [
+                sys.executable,
+                "-m",
+                "pip",
+                "install",
+                "-q",
+                "--disable-pip-version-check",
+                "--root-user-action=ignore",
+                "--target",
+                str(folder),
+                package,
+            ],
+            check=True,
+        )
         (folder / "ready").touch()
     sys.path.insert(0, str(folder))
     return importlib.import_module(name)
@@ -134,7 +147,9 @@ def grpc_calls(part, agent):
     unknown = outcome(lambda: channel.unary_unary("/weft.Echo/None")(b""))
     check("grpc: a method that is not there", unknown[0], "UNIMPLEMENTED")
     agent.intend("deny", "app", "echo")
-    part.soon("grpc: an intention denies", lambda: outcome(lambda: greeting(b"hello", timeout=5))[0], "PERMISSION_DENIED")
+    part.soon(
+        "grpc: an intention denies", lambda: outcome(lambda: greeting(b"hello", timeout=5))[0], "PERMISSION_DENIED"
+    )
     agent.intend("allow", "app", "echo")
     part.soon("grpc: and another allows", lambda: outcome(lambda: greeting(b"hello", timeout=5)), b"hello from app")
     server.stop(0).wait()
@@ -300,7 +315,11 @@ def traces(part, agent):
     trace, asker = "4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7"
     told = ["curl", "-s", "-H", f"traceparent: 00-{trace}-{asker}-01", f"http://{ADDRESS}:9703/trace"]
     heard = lambda: subprocess.run(told, capture_output=True).stdout.decode()
-    part.soon("traces: the application hears of its own span", lambda: heard()[:36] == f"00-{trace}-" and asker not in heard(), True)
+    part.soon(
+        "traces: the application hears of its own span",
+        lambda: heard()[:36] == f"00-{trace}-" and asker not in heard(),
+        True,
+    )
     last = heard().split("-")[2]
 
     def way():

@@ -169,7 +169,9 @@ def tables(routes):
     there = {f"{method} {path}" for method, path in routes}
     listed = {endpoint.shown for endpoint in known}
     if unlisted := sorted(there - listed - own):
-        sys.exit(f"{ENDPOINTS.name} does not list {', '.join(unlisted)}; add these routes, with `own` if Consul does not have them")
+        sys.exit(
+            f"{ENDPOINTS.name} does not list {', '.join(unlisted)}; add these routes, with `own` if Consul does not have them"
+        )
     if gone := sorted(own - there):
         sys.exit(f"{ENDPOINTS.name}: no such route: {', '.join(gone)}")
     common = sort_differences(known)
@@ -180,7 +182,11 @@ def tables(routes):
     out = [
         f"Of {len(known)} endpoints, {same} respond the same, {differ} differ as listed, {uncompared} are available but not "
         f"compared, {later} are not available yet, and {never} are not planned.",
-        "", "### Everywhere", "", sentences(common["everywhere"]), "",
+        "",
+        "### Everywhere",
+        "",
+        sentences(common["everywhere"]),
+        "",
     ]
     families = list(dict.fromkeys(endpoint.family for endpoint in known))
     for family in families:

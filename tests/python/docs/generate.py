@@ -40,7 +40,11 @@ def commands(weft):
 
     def walk(verb):
         nonlocal shared
-        text = help_of(weft, verb) if verb else subprocess.run([weft, "help", "--all"], check=True, capture_output=True, text=True).stdout.rstrip()
+        text = (
+            help_of(weft, verb)
+            if verb
+            else subprocess.run([weft, "help", "--all"], check=True, capture_output=True, text=True).stdout.rstrip()
+        )
         agent = section(text, "Agent")
         shared = shared or agent
         note = "Also takes the [options to reach the agent](#options-to-reach-the-agent)."
@@ -72,7 +76,7 @@ def route_table():
         r'route\((\w+), "([^"]+)",\s*(?:RequiredPermission::\w+\((?:[^()]|\((?:[^()])*\))*\)|\w+),\s*(\w+|&\[[^\]]*\]),\s*to!\([^)]*\),\s*"([^"]+)"',
         re.S,
     )
-    table = text[text.index("static TABLE: "):]
+    table = text[text.index("static TABLE: ") :]
     found = [(m.start(), m) for m in entry.finditer(table)]
     if len(found) != table.count("route("):
         sys.exit(f"routes: understood {len(found)} of {table.count('route(')}")
@@ -120,7 +124,9 @@ def keys():
             live = ".live()" in item
             inner = re.search(r"Section\((?:([A-Z_]+)\)|&\[(.*)\]\))", item, re.S)
             if inner and how != "inert":
-                yield from ((p, e, l or live, n) for p, e, l, n in walk(tables[inner[1]] if inner[1] else inner[2], full + "."))
+                yield from (
+                    (p, e, l or live, n) for p, e, l, n in walk(tables[inner[1]] if inner[1] else inner[2], full + ".")
+                )
             else:
                 new = re.search(r'"([^"]+)"\s*,?\s*\)(?:\.live\(\))?$', item)[1] if how == "old" else None
                 yield full, how, live, new
@@ -153,7 +159,9 @@ def renamed(_weft):
 def reloadable(_weft):
     tops = sorted({path.split(".")[0] for path, effect, live, _ in keys() if live and effect == "key"})
     definitions = {"service", "services", "check", "checks"}
-    return ", ".join(f"`{top}`" for top in tops if top not in definitions) + "; `service`, `services`, `check`, `checks`."
+    return (
+        ", ".join(f"`{top}`" for top in tops if top not in definitions) + "; `service`, `services`, `check`, `checks`."
+    )
 
 
 PARTS = {
@@ -186,8 +194,22 @@ def unexplained():
     name = r'"([a-z_]+(?:\.[a-z_0-9]+)+)"'
     given = re.compile(rf"ApiError::\w+\(\s*(?:StatusCode::\w+,\s*)?{name}|=> {name},|reason(?:: | = ){name}")
     found = set()
-    agent = ("agent", *(f"agent/{part}" for part in ("acl", "audit", "config", "dns", "http", "local", "login", "mesh")))
-    for crate in (*agent, "catalog", "cli", "agent/client", "lib/cluster", "lib/gossip", "lib/identity", "lib/outbound", "proxy", "server"):
+    agent = (
+        "agent",
+        *(f"agent/{part}" for part in ("acl", "audit", "config", "dns", "http", "local", "login", "mesh")),
+    )
+    for crate in (
+        *agent,
+        "catalog",
+        "cli",
+        "agent/client",
+        "lib/cluster",
+        "lib/gossip",
+        "lib/identity",
+        "lib/outbound",
+        "proxy",
+        "server",
+    ):
         for file in sorted((ROOT / crate / "src").rglob("*.rs")):
             if "tests" not in str(file.relative_to(ROOT)):
                 code = file.read_text().split("#[cfg(test)]")[0]

@@ -2,9 +2,9 @@
 
     python3 -B -m tests.python.kubernetes WEFT [SCENARIO]
 
-Without a scenario, runs the journey. The scenarios are long, operation, adoption, changes, gateways, liveness, figures,
-`gitops COMMIT`, `upgrade EARLIER-WEFT COMMIT [--without-routing]`, `gateway-api CHECKOUT [PATTERN]` and
-`manifests [FOLDER STEP...]`.
+Without a scenario, runs the journey. The scenarios are long, operation, adoption, changes, gateways, egress, clusters,
+liveness, figures, `gitops COMMIT`, `upgrade EARLIER-WEFT COMMIT [--without-routing]`, `gateway-api CHECKOUT [PATTERN]`
+and `manifests [FOLDER STEP...]`.
 
 Prints one line per check, and exits with 1 if any check fails. PROXY_MODE=nftables sets the mode of kube-proxy.
 """
@@ -17,6 +17,8 @@ from ..harness import Report, print_logs
 from .adoption import Adoption
 from .changes import Changes
 from .cluster import KubeCluster
+from .clusters import Clusters
+from .egress import Egress
 from .faults import Faults
 from .figures import Figures
 from .gateway_api import Replay
@@ -64,6 +66,10 @@ def main():
                 steps = Changes(cluster, report).steps()
             if sys.argv[2:] == ["gateways"]:
                 steps = [Gateways(cluster, report).run]
+            if sys.argv[2:] == ["egress"]:
+                steps = Egress(cluster, report).steps()
+            if sys.argv[2:] == ["clusters"]:
+                steps = [Clusters(cluster, report).run]
             if sys.argv[2:] == ["figures"]:
                 steps = [Figures(cluster).measure]
             if sys.argv[2:] == ["operation"]:

@@ -8,6 +8,7 @@ import signal
 import socket
 import socketserver
 import sys
+import tempfile
 import threading
 import time
 import urllib.error
@@ -22,6 +23,8 @@ class Named(http.server.BaseHTTPRequestHandler):
         self.send_header("Content-Length", len(body))
         self.send_header("X-Pod", socket.gethostname())
         self.send_header("X-Path", self.path)
+        self.send_header("X-Caller", self.client_address[0])
+        self.send_header("X-Server-Name", getattr(self.connection, "server_name", ""))
         for name in {name.lower() for name in self.headers}:
             self.send_header(f"X-Seen-{name}", ",".join(self.headers.get_all(name)))
         self.end_headers()
@@ -52,13 +55,14 @@ def serve(address="", *ports):
 
 def serve_tls(pem, *ports):
     """Serves HTTPS on port 8443, and HTTP on `ports`. `pem` has the certificate and its key."""
-    # Only the image of the Gateway API's replay has the libraries of this module.
+    # The image of most scenarios lacks the libraries of this module.
     import ssl
 
-    with open("/tmp/server.pem", "w") as file:
-        file.write(pem)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain("/tmp/server.pem")
+    with tempfile.NamedTemporaryFile("w", buffering=1) as file:
+        file.write(pem)
+        context.load_cert_chain(file.name)
+    context.sni_callback = lambda connection, name, _: setattr(connection, "server_name", name or "")
     server = http.server.ThreadingHTTPServer(("", 8443), Named)
     server.socket = context.wrap_socket(server.socket, server_side=True, do_handshake_on_connect=False)
     threading.Thread(target=server.serve_forever, daemon=True).start()
@@ -74,6 +78,10 @@ def get(url):
         print(fetch(url))
     except (OSError, AssertionError, http.client.HTTPException) as error:
         sys.exit(f"failed: {kind_of(error)}: {error!r}")
+
+
+def header(url, name):
+    print(urllib.request.urlopen(f"http://{url}", timeout=20).headers[name])
 
 
 def kind_of(error):

@@ -20,13 +20,14 @@ CHART = pathlib.Path(__file__).resolve().parents[3] / "deploy/helm/weft"
 HELM = pathlib.Path(os.environ.get("PEERS") or pathlib.Path.home() / ".cache/weft-peers") / "kube/conda/bin/helm"
 USUAL = ['"/opt/cni/bin"', '"/etc/cni/net.d"']
 K3S = ['"/var/lib/rancher/k3s/data/cni"', '"/var/lib/rancher/k3s/agent/etc/cni/net.d"']
-ALL_PODS = "uninstallHook=true,snapshots.schedule=@daily,snapshots.claimName=backups"
+GATEWAYS = "meshGateway.enabled=true,terminatingGateways.enabled=true"
+ALL_PODS = f"uninstallHook=true,snapshots.schedule=@daily,snapshots.claimName=backups,{GATEWAYS}"
 # Each case has the chart values, the strings that the output must contain, and the strings that it must not.
 CASES = [
     (
         "platform=",
         [*USUAL, "ValidatingAdmissionPolicy"],
-        ["ResourceQuota", "weft-uninstall", "metrics", "CronJob", "privileged"],
+        ["ResourceQuota", "weft-uninstall", "metrics", "CronJob", "privileged", "weft/gateway-kind"],
     ),
     ("platform=k3s", K3S, USUAL),
     ("platform=k3d,cni.binDir=/bin", ['"/bin"', K3S[1]], [K3S[0]]),
@@ -50,10 +51,23 @@ CASES = [
     ),
     ("protocolsFromPortNames=true", ['WEFT_PORT_PROTOCOLS, value: "true"', 'PULL_SECRETS, value: ""'], []),
     ("protocolsFromPortNames=false", ['WEFT_PORT_PROTOCOLS, value: "false"'], []),
+    (GATEWAYS, ["type: LoadBalancer", "name: weft-mesh-gateway", "name: weft-terminating-gateway"], ["nodePort"]),
+    (
+        "meshGateway.enabled=true,meshGateway.service.type=NodePort,meshGateway.service.nodePort=30443,meshGateway.wanAddress.host=east.example",
+        ["nodePort: 30443", '"weft/wan-host":"east.example"'],
+        ["weft-terminating-gateway"],
+    ),
+    (
+        "terminatingGateways.enabled=true,terminatingGateways.gateways[0].name=out,terminatingGateways.gateways[0].replicas=7,terminatingGateways.secrets={ca}",
+        ["name: weft-out", "replicas: 7", "/etc/weft/egress/ca"],
+        ["weft-mesh-gateway", "weft-terminating-gateway"],
+    ),
 ]
 REFUSED = {
     "platform=k4s": "microk8s",
     "controller.replicas=0": "replicas",
+    "meshGateway.service.type=Ingress": "LoadBalancer",
+    "terminatingGateways.enabled=true,terminatingGateways.gateways[0].name=server": "the name server is in use",
     "snapshots.schedule=@daily": "needs snapshots.claimName",
     "metrics.podMonitor.enabled=true": "needs metrics.enabled",
 }
@@ -102,9 +116,9 @@ def main():
         [pods, pods - 1, 1],
     )
     report.check(
-        "servers, controllers, agents and proxies have a liveness probe, and the first two a disruption budget",
+        "servers, controllers, agents and proxies have a liveness probe, and servers, controllers and gateways a disruption budget",
         [text.count("livenessProbe:"), text.count("kind: PodDisruptionBudget")],
-        [4, 2],
+        [4, 4],
     )
     for values in (
         ALL_PODS,

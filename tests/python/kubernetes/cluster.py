@@ -3,6 +3,7 @@
 import contextlib
 import json
 import pathlib
+import re
 import subprocess
 import uuid
 
@@ -51,6 +52,20 @@ def workload(name, node=None, replicas=1, metadata=None, service_type="ClusterIP
         ),
         manifest("Service", name, spec={"type": service_type, "selector": {"app": name}, "ports": ports}),
     ]
+
+
+def self_signed(folder, name, *alternative_names):
+    """Creates a certificate for names such as `DNS:example.org`. Returns the paths of the certificate and its key."""
+    certificate, key = folder / f"{name}.crt", folder / f"{name}.key"
+    command = ["openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", f"/CN={name}"]
+    command += ["-addext", f"subjectAltName={','.join(alternative_names)}", "-keyout", key, "-out", certificate]
+    subprocess.run(command, check=True, capture_output=True)
+    return certificate, key
+
+
+def guide_blocks(page):
+    """Returns the YAML blocks of a page in docs/src/how-to."""
+    return re.findall(r"(?ms)^```yaml\n(.*?)^```", (ROOT / "docs/src/how-to" / page).read_text())
 
 
 class KubeCluster:
@@ -115,6 +130,29 @@ class KubeCluster:
         return self.on(
             "control", "helm", verb, "weft", *chart, "-n", "weft", "--wait", PATIENCE, *arguments, check=check
         )
+
+    def upgrade_with(self, values, *arguments):
+        """Adds `values`, which is YAML, to the values of the release."""
+        (self.folder / "values.yaml").write_text(values)
+        self.helm("upgrade", "--reuse-values", "-f", self.folder / "values.yaml", *arguments)
+
+    def apply_ready(self, resources):
+        """Applies `resources`, which is YAML, and waits until they are in effect."""
+        self.on("control", "kubectl", "apply", "-f", "-", text=resources, check=True)
+        self.on(
+            "control",
+            "kubectl",
+            "wait",
+            "--for=condition=Ready",
+            "--timeout=90s",
+            "-f",
+            "-",
+            text=resources,
+            check=True,
+        )
+
+    def failed_checks(self):
+        return [line for line in self.weft("check", check=False).splitlines() if "FAIL" in line]
 
     def chart_of(self, commit):
         """Extracts the chart of an earlier commit, and returns its path."""

@@ -3,6 +3,7 @@
 This is not a run of the official conformance suite. The definitions and manifests are applied unchanged, except
 that the backends are this test's application, and nginx for gRPC. Requests and expected responses are parsed
 from the Go sources, except those in `CONNECTIONS`. All namespaces are in the mesh, and all calls are allowed.
+The tests that match `OUTSIDE` then run again, with backends outside the mesh.
 """
 
 import collections
@@ -10,13 +11,13 @@ import functools
 import json
 import re
 import shlex
-import subprocess
 
 from ..harness import last_result
-from .cluster import PATIENCE, manifest
+from .cluster import PATIENCE, manifest, self_signed
 
 INFRA, MESH, WEB = (f"gateway-conformance-{name}" for name in ("infra", "mesh", "web-backend"))
 GOOD = "Accepted ResolvedRefs"
+INVALID_CA = "NoValidCACertificate InvalidCACertificateRef"
 # Expected statuses by test and object, for objects that are not simply accepted, resolved and programmed.
 #
 # A Gateway's status is the reason of `Accepted`, followed by the route count and the reasons of each listener. A
@@ -61,6 +62,12 @@ STATUSES = {
     # This test's manifest also refers to a Service that does not exist, with weight 0.
     "mesh/grpcroute-weight": {"mesh-grpc-weighted-backends": "Accepted"},
     # The remaining tests are not among the core tests.
+    "backendtlspolicy-conflict-resolution": {
+        "conflicted-with-section-name-2": "Conflicted",
+        "conflicted-without-section-name-2": "Conflicted",
+    },
+    "backendtlspolicy-invalid-ca-certificate-ref": {"BackendTLSPolicy": INVALID_CA},
+    "backendtlspolicy-invalid-kind": {"BackendTLSPolicy": "NoValidCACertificate InvalidKind"},
     "gateway-static-addresses": {"*": "False UnsupportedAddress"},
     "httproute-disallowed-kind": {"*": "tls 0 Accepted", "disallowed-kind": "NotAllowedByListeners ResolvedRefs"},
     "httproute-invalid-parentref-not-matching-listener-port": {
@@ -69,8 +76,6 @@ STATUSES = {
     "tcproute-invalid-backendref-nonexistent": {"TCPRoute": "Accepted BackendNotFound"},
     "tcproute-invalid-cross-namespace-backend-ref": {"TCPRoute": "Accepted RefNotPermitted"},
     "tcproute-invalid-non-tcp-listener": {"*": f" 0 {GOOD} Programmed", "TCPRoute": "NotAllowedByListeners"},
-    # weft fails the upstream test, because it does not support weights. This checks that the status says so.
-    "tcproute-weighted-routing": {"TCPRoute": "UnsupportedValue"},
     "tlsroute-invalid-backendref-nonexistent": {"TLSRoute": "Accepted BackendNotFound"},
     "tlsroute-invalid-backendref-unknown-kind": {"TLSRoute": "Accepted InvalidKind"},
     "tlsroute-invalid-no-matching-listener": {
@@ -95,7 +100,29 @@ httproute-reference-grant httproute-request-header-modifier httproute-service-ty
 mesh/httproute-matching mesh/httproute-redirect-host-and-status mesh/httproute-request-header-modifier mesh/httproute-simple-same-namespace
 mesh/httproute-weight mesh/mesh-basic mesh/mesh-split"""
 EXTENDED = """gateway-infrastructure gateway-optional-address-value httproute-named-rule httproute-query-param-matching
-httproute-rewrite-host httproute-rewrite-path"""
+httproute-rewrite-host httproute-rewrite-path httproute-backend-protocol-h2c tcproute-weighted-routing
+backendtlspolicy-observed-generation-bump"""
+# The requests of the tests for BackendTLSPolicy, as the end of the path and the server name that the backend receives.
+# A request without a server name must get a server error.
+POLICY_REQUESTS = {
+    "backendtlspolicy": {"": "abc.example.com", "-host-mismatch": "", "-cert-mismatch": ""},
+    "backendtlspolicy-conflict-resolution": {
+        "-conflicted-without-section-name": "other.example.com",
+        "-conflicted-with-section-name": "other.example.com",
+        "-not-conflicted-with-section-name": "other.example.com",
+        "-not-conflicted-without-section-name": "abc.example.com",
+    },
+    "backendtlspolicy-invalid-ca-certificate-ref": {
+        "-nonexistent-ca-certificate-ref": "",
+        "-malformed-ca-certificate-ref": "",
+    },
+    "backendtlspolicy-invalid-kind": {"-invalid-kind": ""},
+    "backendtlspolicy-san": {
+        **dict.fromkeys(("-san-dns", "-san-uri", "-multiple-sans"), "abc.example.com"),
+        **dict.fromkeys(("-san-dns-mismatch", "-san-uri-mismatch", "-multiple-mismatch-sans"), ""),
+    },
+}
+OUTSIDE = r"backendtlspolicy|h2c|grpcroute-exact|tcproute-weighted|tlsroute-simple"
 # The connections of the tests for TCP and TLS, as the Gateway, the port or the server name, and the backend. A
 # connection without a backend must fail.
 CONNECTIONS = {
@@ -133,15 +160,15 @@ CONNECTIONS = {
     ],
     "tlsroute-simple-same-namespace": [("gateway-tlsroute", "abc.example.com", "tcp-backend")],
 }
-TESTS = sorted({*STATUSES, *OTHERS.split(), *EXTENDED.split(), *CONNECTIONS})
+TESTS = sorted({*STATUSES, *OTHERS.split(), *EXTENDED.split(), *CONNECTIONS, *POLICY_REQUESTS})
 USABLE_ADDRESS = "192.0.2.1"
 GRPC_SERVICE = "/gateway_api_conformance.echo_basic.grpcecho.GrpcEcho/"
 NGINX = "daemon off; master_process off; user root; pid /tmp/pid; events {} http { access_log off; %s server { listen %d http2; add_header X-Pod $hostname; default_type application/grpc; return 200; } }"
 TEMPORARY = " ".join(f"{kind}_temp_path /tmp;" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
 Case = collections.namedtuple(
     "Case",
-    "gateway host path headers status backend seen absent location new_host new_path",
-    defaults=["", "/", {}, 200, "", {}, [], "", "", ""],
+    "gateway host path headers status backend seen absent location new_host new_path server_name",
+    defaults=["", "/", {}, 200, "", {}, [], "", "", "", ""],
 )
 
 
@@ -183,10 +210,19 @@ def cases(source):
         )
 
 
+def policy_case(suffix, server_name):
+    path, status = f"/backendtlspolicy{suffix}", 200 if server_name else 503
+    return Case("same-namespace", "abc.example.com", path, status=status, server_name=server_name)
+
+
+def ca_config_map(name, certificate):
+    return manifest("ConfigMap", name, metadata={"namespace": INFRA}, data={"ca.crt": certificate})
+
+
 def summary(one):
     """Returns an object's status as one line, or an empty string if the status is from an earlier generation."""
     status = one.get("status", {})
-    holders = [status, *status.get("listeners", []), *status.get("parents", [])]
+    holders = [status, *status.get("listeners", []), *status.get("parents", []), *status.get("ancestors", [])]
     if any(
         condition.get("observedGeneration") != one["metadata"]["generation"]
         for holder in holders
@@ -207,7 +243,11 @@ def summary(one):
 class Replay:
     def __init__(self, cluster, report, checkout, pattern=""):
         self.cluster, self.report, self.checkout = cluster, report, checkout
-        self.certificate, self.key = cluster.folder / "example.crt", cluster.folder / "example.key"
+        hosts = [f"{name}example.org" for name in ("", "second-", "unknown-")]
+        hosts += ["https-listener.org", "abc.example.com", "other.example.com"]
+        names = [*(f"DNS:{host}" for host in hosts), "URI:spiffe://abc.example.com/test-identity"]
+        self.certificate, self.key = self_signed(cluster.folder, "example.org", *names)
+        self.mode = "enabled"
         self.tests = [test for test in TESTS if re.search(pattern, test)]
 
     def read(self, path):
@@ -234,7 +274,7 @@ class Replay:
         objects = [json.loads(line) for line in printed.splitlines()]
         for one in objects:
             if one["kind"] == "Namespace":
-                one["metadata"]["labels"]["weft/mesh"] = "enabled"
+                one["metadata"]["labels"]["weft/mesh"] = self.mode
             if one["kind"] == "Deployment":
                 one["spec"]["replicas"], one["spec"]["template"]["spec"] = (
                     1,
@@ -276,28 +316,10 @@ class Replay:
         cluster.helm("install", "--create-namespace", "--set", "server.replicas=1")
         cluster.application_image("replay:local", "/usr/sbin/nginx", "/usr/bin/curl", "/bin/sh")
         cluster.weft("intention", "create", "-allow", "*", "*")
-        names = ",".join(f"DNS:{name}example.org" for name in ("", "second-", "unknown-"))
-        subprocess.run(
-            [
-                "openssl",
-                "req",
-                "-x509",
-                "-newkey",
-                "rsa:2048",
-                "-nodes",
-                "-subj",
-                "/CN=example.org",
-                "-addext",
-                f"subjectAltName={names}",
-                "-keyout",
-                self.key,
-                "-out",
-                self.certificate,
-            ],
-            check=True,
-            capture_output=True,
-        )
         self.send("apply", self.base_objects())
+        other, _ = self_signed(cluster.folder, "other", "DNS:abc.example.com")
+        authorities = {"tls-checks-ca-certificate": self.certificate, "mismatch-ca-certificate": other}
+        self.send("apply", [ca_config_map(name, path.read_text()) for name, path in authorities.items()])
         for namespace, name in ((INFRA, "tls-validity-checks-certificate"), (WEB, "certificate")):
             cluster.apply(
                 namespace,
@@ -337,6 +359,8 @@ class Replay:
         http = {"name": "http", "image": "replay:local", "args": ["serve", "", "3000", "8080"]}
         if name.startswith("tls-backend") or name == "tcp-backend":
             http["args"] = ["serve_tls", self.certificate.read_text() + self.key.read_text(), "3000"]
+        if name == "infra-backend-v1":
+            return [http, grpc(3001)]
         return [grpc(3000)] if name.startswith("grpc") else [http, grpc(7070)] if name.startswith("echo") else [http]
 
     def address(self, gateway):
@@ -374,6 +398,8 @@ class Replay:
         ]
         if "grpc" in test:
             curl += ["--http2-prior-knowledge", "-H", "content-type: application/grpc", "-H", "te: trailers", "-d", ""]
+        if test.endswith("h2c"):
+            curl += ["--http2-prior-knowledge"]
         if test.startswith("mesh/"):
             place, curl = (
                 ["control", "kubectl", "-n", MESH, "exec", "deployment/echo-v1", "-c", "http", "--"],
@@ -386,14 +412,14 @@ class Replay:
                 str(self.certificate),
                 "--resolve",
                 f"{case.host}:443:{address}",
-                f"https://{case.host}/",
+                f"https://{case.host}{case.path}",
             ]
             place, curl = (
                 ["node1"],
                 curl
                 + (
                     secure
-                    if "https" in test
+                    if "https" in case.gateway
                     else ["-H", f"Host: {case.host or address}", f"http://{address}{case.path}"]
                 ),
             )
@@ -414,6 +440,7 @@ class Replay:
         is_right = [
             status == case.status,
             status != 200 or headers.get("x-pod", "").startswith(case.backend),
+            headers.get("x-server-name", "") == case.server_name,
             not case.location or headers.get("location", "").startswith(f"http://{case.location}"),
             *(
                 headers.get(f"x-seen-{name.lower()}", "").replace(", ", ",") == value
@@ -430,11 +457,14 @@ class Replay:
             filter(None, (last_result(lambda case=case: self.differences(test, case), []) for case in expected)), []
         )
 
-    def shares(self, test, case):
+    def shares(self, test, case=None):
+        def names():
+            if not case:
+                return self.backends("tcp-weighted-gateway", 9300, 300)
+            return [headers.get("x-pod", "") for _, headers in self.request(test, case, 300)]
+
         def found():
-            pods = collections.Counter(
-                literal(r"-(v\d)-", headers.get("x-pod", "")) for _, headers in self.request(test, case, 300)
-            )
+            pods = collections.Counter(literal(r"-(v\d)\b", name) for name in names())
             return [] if set(pods) == {"v1", "v2"} and abs(pods["v1"] / 300 - 0.7) <= 0.05 else [pods]
 
         return last_result(found, [])
@@ -448,7 +478,7 @@ class Replay:
                 if expected.get(one["metadata"]["name"], usual) not in summary(one):
                     yield one["metadata"]["name"], summary(one)
 
-        objects = [one for one in objects if re.fullmatch(r"Gateway(Class)?|\w+Route", one["kind"])]
+        objects = [one for one in objects if re.fullmatch(r"Gateway(Class)?|\w+Route|BackendTLSPolicy", one["kind"])]
         return last_result(lambda: list(wrong()), []) if objects else []
 
     def changes(self, test, objects):
@@ -462,6 +492,12 @@ class Replay:
                 "gateway-add-listener": f"https 1 {GOOD} Programmed, added 1 {GOOD}",
                 "gateway-remove-listener": f"True Accepted, http 1 {GOOD}",
             }
+        elif test == "backendtlspolicy":
+            return self.changed_authority(named["reconcile-test"])
+        elif test == "backendtlspolicy-observed-generation-bump":
+            named["observed-generation-bump"]["spec"]["validation"]["hostname"], expected = "foo.example.com", {}
+        elif test == "tcproute-weighted-routing":
+            return self.shares(test)
         elif test.endswith("generation-bump"):
             spec, expected = objects[0]["spec"], {}
             spec |= {
@@ -485,6 +521,18 @@ class Replay:
             return []
         self.send("apply", objects)
         return self.statuses(objects, expected)
+
+    def changed_authority(self, policy):
+        """Changes only the ConfigMap of a policy. The status and the requests must follow."""
+        policy["spec"]["validation"]["caCertificateRefs"][0]["name"] = "changing"
+        self.send("apply", [policy])
+        for certificate in (self.certificate.read_text(), "", self.certificate.read_text()):
+            self.send("apply", [ca_config_map("changing", certificate)])
+            wrong = self.statuses([policy], {} if certificate else {"BackendTLSPolicy": INVALID_CA})
+            case = policy_case("-reconcile-test", certificate and "abc.example.com")
+            if wrong := wrong or self.expect("backendtlspolicy", case):
+                return wrong
+        return []
 
     def newer_route(self, objects, older):
         newer = json.loads(json.dumps(older).replace("older", "newer").replace("backend-1", "backend-2"))
@@ -531,6 +579,12 @@ class Replay:
                 Case(expected[0].gateway, f"{name}example.org", status=status, backend=f"infra-backend-{version}")
                 for name, status, version in (("", 200, "v1"), ("unknown-", 404, ""), ("second-", 200, "v2"))
             ]
+        if test in POLICY_REQUESTS:
+            expected = [policy_case(*request) for request in POLICY_REQUESTS[test].items()]
+        if test == "backendtlspolicy":
+            expected.append(
+                expected[0]._replace(gateway="same-namespace-with-https-listener", host="https-listener.org")
+            )
         if test == "httproute-service-types":
             expected = [
                 Case("same-namespace", path=f"/{one['metadata']['name']}", backend="infra-backend-v1")
@@ -552,7 +606,8 @@ class Replay:
             else self.expect(test, *expected[: 1 if test == "httproute-reference-grant" else None])
         )
         wrong = wrong or self.connect(test) or self.changes(test, objects)
-        self.report.check(f"{test}, with {len(expected) + len(CONNECTIONS.get(test, []))} requests", wrong, [])
+        place = "" if self.mode == "enabled" else " to backends outside the mesh"
+        self.report.check(f"{test}, with {len(expected) + len(CONNECTIONS.get(test, []))} requests{place}", wrong, [])
         if objects:
             self.send("delete", objects, "--ignore-not-found")
 
@@ -560,3 +615,10 @@ class Replay:
         self.prepare()
         for test in self.tests:
             self.replay(test)
+        # Without the intention, a request can succeed only if its backend has left the mesh.
+        self.cluster.weft("intention", "delete", "*", "*")
+        self.mode = "disabled"
+        self.send("apply", self.base_objects())
+        for test in self.tests:
+            if re.search(OUTSIDE, test):
+                self.replay(test)

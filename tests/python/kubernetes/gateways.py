@@ -99,17 +99,14 @@ class Gateways(TextChecks):
             lambda: self.get("/") and cluster.weft("explain", "call", "edge", "db", check=False),
             "is a gateway and needs no upstream",
         )
-        self.report.soon(
-            "and weft check",
-            lambda: [line for line in cluster.weft("check", check=False).splitlines() if "FAIL" in line],
-            [],
-        )
+        self.report.soon("and weft check", cluster.failed_checks, [])
 
     def invalid_input(self):
         cluster = self.cluster
-        cluster.apply("shop", route("TCPRoute", "db", 5432, ["old", "db"]))
-        self.soon("a TCPRoute with two backends is refused", lambda: self.conditions("tcproute/db"), "backendRefs")
-        self.now("and keeps its previous backend", self.greeting(), "hello")
+        cluster.apply("shop", route("TCPRoute", "db", 5432, ["db", "missing"]))
+        self.soon("a TCPRoute reports a missing backend", lambda: self.conditions("tcproute/db"), "BackendNotFound")
+        self.report.soon("whose share of the connections fails", lambda: "hello" in self.greeting(), False)
+        self.soon("while the other backend keeps its share", self.greeting, "hello")
         cluster.apply("shop", route("TCPRoute", "db", 5432, ["old"]))
         more = [*LISTENERS, {"name": "new", "port": 81, "protocol": "HTTP"}]
         cluster.apply("shop", parameters(replicas=2, tolerations=[{"operator": "Exists"}]), gateway(more))

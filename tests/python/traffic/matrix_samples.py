@@ -617,6 +617,11 @@ def api_gateways(part, world):
         tcp_routes(Limits={"MaxConnections": 70, "MaxPendingRequests": 80, "PassiveHealthCheck": PASSIVE}),
         [*tcp_services(here), (here, gateway)],
     )
+    weighted = [{"Name": f"raw-{place}", "Weight": 3} for place in WHERE]
+    yield Sample(
+        [(here, entry("tcp-route", "weighted", Hostnames=["weighted"], Parents=parents, Services=weighted))],
+        [*tcp_services(here), (here, gateway)],
+    )
     yield Sample([(here, gateway | {"Defaults": {"MaxConnections": 70}})], [*tcp_services(here), *tcp_routes()])
 
 
