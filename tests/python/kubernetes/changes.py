@@ -180,13 +180,18 @@ class Changes(TextChecks):
         cluster = self.cluster
         cluster.kubectl("shop", "scale", "deployment/api", "--replicas=0")
         cluster.kubectl("shop", "wait", "--for=delete", "pods", "-l", "app=api", PATIENCE)
-        self.now(f"a Service without pods refuses calls, {self.setting}", cluster.get("web", "api/"), "Refused")
         address = cluster.kubectl("shop", "get", "service/api", "-o", "jsonpath={.spec.clusterIP}")
+
+        def kube_proxy_refuses():
+            return "Refused" in cluster.get_from(CALLER, f"{address}/")
+
+        until(kube_proxy_refuses)
+        self.now(f"a Service without pods refuses calls, {self.setting}", cluster.get("web", "api/"), "Refused")
         # A pod cannot start while the agent of its own node is paused.
         with cluster.paused_agent(paused) if paused == CALLER else contextlib.nullcontext():
             cluster.kubectl("shop", "scale", "deployment/api", "--replicas=1")
             cluster.rolled_out("shop", "deployment/api")
-            until(lambda: "Refused" in cluster.get_from(CALLER, f"{address}/"), False)
+            until(kube_proxy_refuses, False)
             name = f"the first call after scaling up from zero succeeds, {self.described(paused)}"
             self.now(name, cluster.get("web", "api/"), ":8000/")
 
