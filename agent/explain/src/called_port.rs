@@ -12,7 +12,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use weft_catalog::StateReader;
 use weft_pod_records::routing::{ClusterRouting, RoutedPod};
-use weft_pod_records::{ClusterAddresses, ClusterKeys, PodRecord, PortProtocol};
+use weft_pod_records::{ClusterAddresses, ClusterKeys, MeshPod, PodRecord, PortProtocol};
 use weft_proto::service_name::ServiceName;
 use weft_proto::v1;
 
@@ -178,10 +178,50 @@ impl ClusterRecords {
                 .find(|(_, service)| service.ports.iter().any(|own| own.service == host))?;
             self.at_service(path, port)
         };
-        self.at_service(host, port)
+        self.at_gateway_backend(caller, host, port)
+            .or_else(|| self.at_service(host, port))
             .or_else(|| self.at_dns_name(&format!("{host}.{}", self.namespace_of(caller)?), port))
             .or_else(|| self.at_dns_name(host, port))
             .or_else(by_mesh_name)
+    }
+
+    /// Resolves a backend that only Gateways call under a name of its own, because the backend is outside the mesh or
+    /// has a BackendTLSPolicy.
+    fn at_gateway_backend(
+        &self,
+        caller: &str,
+        host: &str,
+        port: Option<u16>,
+    ) -> Option<KubernetesTarget> {
+        let is_caller = |mesh: &MeshPod| {
+            mesh.is_gateway
+                && mesh
+                    .services
+                    .iter()
+                    .any(|own| own.name.eq_ignore_ascii_case(caller))
+        };
+        let gateway = self
+            .pods
+            .iter()
+            .find(|pod| pod.mesh.as_ref().is_some_and(is_caller))?;
+        let (namespace, _) = gateway.name.split_once('/')?;
+        self.routing.services.iter().find_map(|(key, service)| {
+            let (path, _) = key.split_once(':')?;
+            let own = service.ports.first()?;
+            let is_named = path == host || path == format!("{namespace}/{host}");
+            let is_called = own.service == host || (is_named && port == Some(own.port));
+            let how = match (&own.mesh_service, &own.tls) {
+                (Some(name), _) => format!("with a BackendTLSPolicy, and needs an intention for {name}"),
+                (None, Some(_)) => "outside the mesh, with a BackendTLSPolicy".to_owned(),
+                (None, None) => "outside the mesh, without TLS".to_owned(),
+            };
+            is_called.then(|| {
+                KubernetesTarget::unknown(format!(
+                    "{caller} calls port {} of the Service {path} {how}. This command does not test such a backend: see the conditions of the route and of the policy",
+                    own.port
+                ))
+            })
+        })
     }
 
     /// Resolves a DNS name of the form `[POD.]SERVICE.NAMESPACE`, optionally followed by `.svc` and the cluster domain.

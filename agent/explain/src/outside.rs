@@ -51,6 +51,30 @@ impl OutsideTarget {
         })
     }
 
+    /// Returns the key of the service that `caller` reaches through a terminating gateway when it calls this host.
+    #[must_use]
+    pub fn linked_service(&self, reader: StateReader<'_>, caller: &str) -> Option<String> {
+        let destinations = reader.destinations().rows;
+        let found = self.destination_among(&destinations, caller)?;
+        found.address.map(|_| found.service.to_owned())
+    }
+
+    fn destination_among<'d, 'a>(
+        &self,
+        destinations: &'d [DestinationService<'a>],
+        caller: &str,
+    ) -> Option<&'d DestinationService<'a>> {
+        let matching = destinations.iter().filter(|one| {
+            self.is_of(one) && is_destination_for(one.service, caller) && one.port == self.port
+        });
+        matching.min_by_key(|one| {
+            (
+                one.address.is_none(),
+                ServiceName::parse(one.service).is_in_default(),
+            )
+        })
+    }
+
     fn is_of(&self, destination: &DestinationService<'_>) -> bool {
         let mut hosts = destination.hosts.iter();
         hosts.any(|host| host.trim_end_matches('.').eq_ignore_ascii_case(&self.host))
@@ -80,14 +104,7 @@ pub fn explain_outside(
             .iter()
             .filter(|one| target.is_of(one) && is_destination_for(one.service, caller))
     };
-    let found = same_host().filter(|one| one.port == target.port);
-    let found = found.min_by_key(|one| {
-        (
-            one.address.is_none(),
-            ServiceName::parse(one.service).is_in_default(),
-        )
-    });
-    let steps = match found {
+    let steps = match target.destination_among(&destinations, caller) {
         Some(found) => vec![destination(cluster, target, found)],
         None => {
             let ports: Vec<String> = same_host().map(|one| one.port.to_string()).collect();
@@ -153,7 +170,7 @@ fn policy(cluster: &ClusterFacts<'_>, caller: &str, target: &OutsideTarget) -> E
             cluster.node_name(node)
         )),
         None => MESH.warning(
-            "the mesh denies calls to other hosts (MeshDestinationsOnly) on machines with \
+            "the mesh denies calls to other hosts (MeshDestinationsOnly) from pods, and on machines with \
              `redirect-traffic -egress=block`. No such call was denied recently",
         ),
     };

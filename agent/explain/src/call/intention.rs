@@ -435,7 +435,9 @@ fn misspelt_intention(case: &CallCase<'_>, service: &str) -> Option<String> {
     }
     let entries = reader.config_entries(Kind::ServiceIntentions).rows;
     let names = entries.iter().map(|entry| entry.name.as_str());
-    let similar = similar::services(service, names.filter(is_unknown));
+    // A service with a `Destination` has no instances either, and its own entry is not a misspelling.
+    let others = names.filter(|name| !name.eq_ignore_ascii_case(service));
+    let similar = similar::services(service, others.filter(is_unknown));
     let name = similar.first()?;
     Some(format!(
         "but there is an intention to {name}, which is not registered"

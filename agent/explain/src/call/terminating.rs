@@ -28,8 +28,7 @@ pub(super) fn destination(case: &CallCase<'_>) -> Option<ExplainStep> {
     let Some(gateway) = service.gateways.first() else {
         let text =
             format!("{name} is outside the mesh, and no terminating gateway for it is registered");
-        let remedy =
-            "register the gateway on its machine, as a service of the kind terminating-gateway";
+        let remedy = "register the gateway on its machine, as a service of the kind terminating-gateway; on Kubernetes, list its name in the chart value terminatingGateways.gateways";
         return Some(
             DESTINATION
                 .failed(text)

@@ -133,3 +133,26 @@ fn endpoints_outside_mesh_are_counted() {
         Some(KubernetesTarget::NoProxy(_))
     ));
 }
+
+#[test]
+fn backend_outside_the_mesh_is_recognized_only_for_gateways() {
+    let keys = ClusterKeys("k");
+    let edge =
+        json!({"Name": "shop/edge-0", "Mesh": {"IsGateway": true, "Services": [{"Name": "edge"}]}});
+    let routing = json!({"Services": {"shop/old:443": {"Ports": [{"Port": 443, "Service": "old.shop.443.k"}]}}});
+    let mut records = records();
+    records.add(keys, &keys.pods("n1"), edge.to_string().as_bytes());
+    records.add(keys, &keys.routing("more"), routing.to_string().as_bytes());
+    for text in ["old.shop.443.k", "old:443", "shop/old:443"] {
+        let Some(KubernetesTarget::NoProxy(step)) = records.find("edge", text) else {
+            panic!("{text} was not recognized");
+        };
+        assert!(
+            step.text.contains("shop/old outside the mesh, without TLS"),
+            "{}",
+            step.text
+        );
+    }
+    assert_eq!(records.find("edge", "old:80"), None);
+    assert_eq!(records.find("web", "old:443"), None);
+}

@@ -148,7 +148,7 @@ fn gateway(world: &mut TestWorld) {
 }
 
 /// Replaces the sidecar of `db` with a terminating gateway.
-fn outside(world: &mut TestWorld) {
+pub(super) fn outside(world: &mut TestWorld) {
     let gateway = world.service("db-proxy");
     gateway.kind = "terminating-gateway".to_owned();
     gateway.name = "out".to_owned();

@@ -35,7 +35,18 @@ fn denied_external_host_requires_destination_and_gateway() {
     world.entry(json!({"Kind": "service-defaults", "Name": "api", "Destination": destination}));
     let no_gateway = "egress.no_gateway".to_owned();
     assert_eq!(verdict(&world, "api.example.com"), (fails, no_gateway));
+    let linked_service = |world: &TestWorld, text| {
+        world.with_facts(|cluster| {
+            OutsideTarget::read(cluster.reader, text)?.linked_service(cluster.reader, "web")
+        })
+    };
+    assert_eq!(linked_service(&world, "api.example.com"), None);
     world.entry(json!({"Kind": "terminating-gateway", "Name": "out", "Services": [{"Name": "*"}]}));
+    assert_eq!(
+        linked_service(&world, "api.example.com").as_deref(),
+        Some("api")
+    );
+    assert_eq!(linked_service(&world, "api.example.com:80"), None);
     assert_eq!(verdict(&world, "api.example.com"), (unknown, String::new()));
 }
 
@@ -54,4 +65,24 @@ fn external_target_parses_hosts_but_not_service_names() {
         let read = read.map(|target| target.to_string());
         assert_eq!(read.as_deref(), target, "{text}");
     }
+}
+
+#[test]
+fn intentions_of_service_without_instances_are_not_taken_for_a_misspelling() {
+    let mut world = TestWorld::healthy();
+    super::calls::outside(&mut world);
+    world.remove("db");
+    world.denies = true;
+    let destination = json!({"Addresses": ["db.example"], "Port": 443});
+    world.entry(json!({"Kind": "service-defaults", "Name": "db", "Destination": destination}));
+    let sources = json!([{"Name": "other", "Action": "allow"}]);
+    world.entry(json!({"Kind": "service-intentions", "Name": "db", "Sources": sources}));
+    let steps = world.explain_call().steps;
+    let denial = steps
+        .iter()
+        .find(|step| step.reason == "intention.default_deny");
+    assert_eq!(
+        denial.unwrap().text,
+        "no intention allows web to call db, and the default policy denies it"
+    );
 }

@@ -69,20 +69,26 @@ pub(crate) async fn call(call: ApiCall) -> Result<ApiReply, ApiError> {
     }
     let source = &key(source);
     require_service(&call, source)?;
+    let mut linked = None;
     let port = match kubernetes_target(&call, source, destination)? {
         Some(KubernetesTarget::Port(port)) => Some(port),
         Some(KubernetesTarget::NoProxy(step)) => {
             let question = format!("{source} calls {destination}");
             return Ok(reply(&explain_without_proxy(question, step)));
         }
-        None => match outside_target(&call, destination) {
-            Some(target) => return outside_call(&call, source, &target).await,
-            None => None,
-        },
+        None => {
+            if let Some(target) = outside_target(&call, destination) {
+                linked = linked_service(&call, source, &target);
+                if linked.is_none() {
+                    return outside_call(&call, source, &target).await;
+                }
+            }
+            None
+        }
     };
-    let destination = &port
-        .as_ref()
-        .map_or_else(|| key(destination), |port| port.service.clone());
+    let destination = &linked
+        .or_else(|| port.as_ref().map(|port| port.service.clone()))
+        .unwrap_or_else(|| key(destination));
     require_service(&call, destination)?;
     for name in port.iter().flat_map(|port| &port.guards) {
         require_service(&call, name)?;
@@ -198,6 +204,14 @@ fn outside_target(call: &ApiCall, text: &str) -> Option<OutsideTarget> {
     let state = call.api.deps.backend.state();
     let trace = ReadTrace::off();
     OutsideTarget::read(state.read(&trace), text)
+}
+
+/// Returns the service that represents `target` behind a terminating gateway, if the token may read that service.
+fn linked_service(call: &ApiCall, source: &str, target: &OutsideTarget) -> Option<String> {
+    let state = call.api.deps.backend.state();
+    let trace = ReadTrace::off();
+    let service = target.linked_service(state.read(&trace), source)?;
+    require_service(call, &service).ok().map(|()| service)
 }
 
 /// Explains a call from `source` to a host outside the mesh.
