@@ -1,4 +1,4 @@
-//! Converts a `service-intentions` entry to the ServiceIntentions resource from which the controller would write it.
+//! Converts a suggested config entry to the resource from which the controller would write it.
 
 use serde_json::{Map, Value, json};
 use weft_pod_records::CLUSTER_META;
@@ -14,8 +14,8 @@ const CONTROLLER_META: [&str; 4] = [
     "external-source",
 ];
 
-/// Returns the resource for `entry`. The resource has no namespace, because it belongs in the Kubernetes namespace of
-/// its destination, which a weft namespace does not always reveal.
+/// Returns the resource for a `service-intentions` entry. The resource has no namespace, because it belongs in the
+/// Kubernetes namespace of its destination, which a weft namespace does not always reveal.
 pub(super) fn of_entry(mut entry: Map<String, Value>) -> Value {
     entry.remove("Kind");
     let name = entry.remove("Name").unwrap_or_default();
@@ -50,7 +50,22 @@ pub(super) fn of_entry(mut entry: Map<String, Value>) -> Value {
     }
     // Kubernetes allows no underscore in a name, and a dot cannot occur in the names of its services.
     let own_name = name.as_str().unwrap_or_default().replace('_', ".");
-    json!({"apiVersion": "consul.hashicorp.com/v1alpha1", "kind": "ServiceIntentions", "metadata": {"name": own_name}, "spec": spec})
+    resource("ServiceIntentions", &own_name, &spec)
+}
+
+/// Returns the resource for a `service-defaults` entry that defines an external host.
+pub(super) fn of_destination(mut entry: Map<String, Value>) -> Value {
+    entry.remove("Kind");
+    let name = entry.remove("Name").unwrap_or_default();
+    resource(
+        "ServiceDefaults",
+        name.as_str().unwrap_or_default(),
+        &in_camel_case(entry.into()),
+    )
+}
+
+fn resource(kind: &str, name: &str, spec: &Value) -> Value {
+    json!({"apiVersion": "consul.hashicorp.com/v1alpha1", "kind": kind, "metadata": {"name": name}, "spec": spec})
 }
 
 /// Renders resources as a stream of YAML documents.
@@ -101,6 +116,16 @@ mod tests {
             "destination": {"name": "db"}, "meta": {"Team": "pay"}, "sources": [{"name": "web", "permissions": permissions}],
         });
         assert_eq!(spec(entry), expected);
+    }
+
+    #[test]
+    fn external_host_becomes_service_defaults() {
+        let entry = json!({"Kind": "service-defaults", "Name": "bank", "Destination": {"Addresses": ["bank.example"], "Port": 443}});
+        let spec = json!({"destination": {"addresses": ["bank.example"], "port": 443}});
+        assert_eq!(
+            of_destination(serde_json::from_value(entry).unwrap()),
+            resource("ServiceDefaults", "bank", &spec)
+        );
     }
 
     #[test]

@@ -29,8 +29,8 @@ pub(super) struct IntentionSuggestArgs {
     /// Write the entries instead of printing them
     #[arg(long)]
     apply: bool,
-    /// Print ServiceIntentions resources for Kubernetes instead of HCL
-    #[arg(long, conflicts_with_all = ["egress", "apply"])]
+    /// Print resources for Kubernetes instead of HCL
+    #[arg(long, conflicts_with = "apply")]
     kubernetes: bool,
     #[command(flatten)]
     pub(super) client: ClientArgs,
@@ -93,11 +93,10 @@ pub(super) async fn suggest(client: AgentHttpClient, args: &IntentionSuggestArgs
         .map(|suggested| suggested.entry);
     let entries: Vec<Map<String, Value>> = entries.collect();
     if args.kubernetes {
-        let resources = entries.into_iter().map(kubernetes_resource::of_entry);
-        return match client.format() {
-            OutputFormat::Json => output::json(&resources.collect()),
-            OutputFormat::Table => output::bytes(kubernetes_resource::yaml(resources).as_bytes()),
-        };
+        return print_resources(
+            &client,
+            entries.into_iter().map(kubernetes_resource::of_entry),
+        );
     }
     match client.format() {
         OutputFormat::Json => output::json(&entries.into_iter().collect()),
@@ -118,12 +117,26 @@ async fn suggest_egress(
     if args.apply {
         return apply(client, &suggestion.into_entries()).await;
     }
+    if args.kubernetes {
+        let entries = suggestion.into_entries().into_iter();
+        return print_resources(
+            client,
+            entries.map(|one| kubernetes_resource::of_destination(one.entry)),
+        );
+    }
     match client.format() {
         OutputFormat::Json => {
             let entries = suggestion.into_entries().into_iter();
             output::json(&entries.map(|suggested| suggested.entry).collect())
         }
         OutputFormat::Table => output::bytes(suggestion.text().as_bytes()),
+    }
+}
+
+fn print_resources(client: &AgentHttpClient, resources: impl Iterator<Item = Value>) -> CliResult {
+    match client.format() {
+        OutputFormat::Json => output::json(&resources.collect()),
+        OutputFormat::Table => output::bytes(kubernetes_resource::yaml(resources).as_bytes()),
     }
 }
 

@@ -54,11 +54,13 @@ class Egress(TextChecks):
     def through_gateway(self):
         cluster = self.cluster
         cluster.upgrade_with(self.values)
+        self.soon("a gateway without a resource is reported", lambda: cluster.events("weft"), "NoServices")
         cluster.apply_ready(self.destination)
         self.report.soon("a call to a destination leaves from a gateway's pod", self.is_from_gateway, True)
         self.report.soon("a caller without an intention is denied", lambda: "X-Pod" in self.call_bank("mail"), False)
-        explained = cluster.weft("explain", "call", "shop/web", f"{BANK}:8443", check=False)
-        self.now("weft explain agrees", explained, "nothing in the mesh prevents")
+        for app, text in (("web", "through the gateway egress"), ("mail", "intention.default_deny")):
+            explained = cluster.weft("explain", "call", f"shop/{app}", f"{BANK}:8443", check=False)
+            self.now(f"weft explain agrees for {app}", explained, text)
         self.report.soon("weft check finds no failure", cluster.failed_checks, [])
 
     def added_tls(self):
@@ -87,6 +89,9 @@ class Egress(TextChecks):
 
     def denied_hosts(self):
         cluster = self.cluster
+        cluster.get("web", f"{OTHER}:8000/")
+        suggest = ("intention", "suggest", "-egress", "-kubernetes", "-namespace=shop")
+        self.soon("resources are suggested for the called hosts", lambda: cluster.weft(*suggest), OTHER)
         cluster.apply_ready(self.denial)
         self.soon("other hosts can be denied", lambda: cluster.get("web", f"{OTHER}:8000/"), "failed: closed")
         self.report.check("while the destination stays reachable", self.is_from_gateway(), True)

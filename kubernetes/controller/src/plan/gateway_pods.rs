@@ -41,8 +41,8 @@ pub(super) struct ChartGateways<'a> {
     mesh_gateway_service: Option<&'a WatchedService>,
     /// The `wan` addresses of the mesh gateway's ready pods.
     wan_addresses: BTreeSet<String>,
-    /// The name and the node of each terminating gateway pod.
-    terminating: BTreeSet<(String, String)>,
+    /// The name, the node and the reference of each terminating gateway pod.
+    terminating: Vec<(String, String, ObjectReference)>,
 }
 
 impl<'a> ChartGateways<'a> {
@@ -106,7 +106,7 @@ impl ClusterPlanner<'_> {
         if kind == GatewayKind::Terminating {
             self.chart_gateways
                 .terminating
-                .insert((name.to_owned(), node.clone()));
+                .push((name.to_owned(), node.clone(), origin));
             return Some(self.add_gateway_pod(pod, kind, name.to_owned(), service, None));
         }
         self.plan.node_names.get_mut(node)?.insert(name.to_owned());
@@ -191,13 +191,19 @@ impl ClusterPlanner<'_> {
     ///
     /// `stored` are the links on the servers, which stay in force if the servers reject a changed resource.
     pub(super) fn grant_linked_services(&mut self, stored: &LinkedServices) {
-        for (gateway, node) in std::mem::take(&mut self.chart_gateways.terminating) {
+        for (gateway, node, pod) in std::mem::take(&mut self.chart_gateways.terminating) {
             let wanted = self
                 .plan
                 .entries
                 .get(&entry_key(Kind::TerminatingGateway, &gateway));
             let mut links = wanted.map(WantedEntry::linked_services).unwrap_or_default();
             links.extend(stored.get(&gateway).into_iter().flatten().cloned());
+            if wanted.is_none() && links.is_empty() {
+                let why = format!(
+                    "the gateway serves no service: create a TerminatingGateway resource with the name {gateway}"
+                );
+                self.plan.warn(&pod, ("NoServices", why));
+            }
             let (wildcards, mut names): (BTreeSet<_>, BTreeSet<_>) =
                 links.into_iter().partition(|name| is_wildcard(name));
             // A wildcard grants only the services that resources declare. Granting a prefix would give the node the

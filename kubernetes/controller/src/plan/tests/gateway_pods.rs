@@ -146,3 +146,10 @@ fn node_of_a_terminating_gateway_gets_only_the_linked_services() {
     cluster.memory.linked_services = [("out".to_owned(), ["ledger".to_owned()].into())].into();
     assert!(allowed(&cluster.plan()).contains(&"ledger"));
 }
+
+#[test]
+fn terminating_gateway_without_a_resource_is_reported() {
+    let mut cluster = TestCluster::new();
+    add_gateway(&mut cluster, "weft/gateway", "terminating-gateway");
+    assert_eq!(warnings(&cluster.plan()), ["Pod weft-gateway NoServices"]);
+}
