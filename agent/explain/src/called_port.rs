@@ -211,13 +211,17 @@ impl ClusterRecords {
             let is_named = path == host || path == format!("{namespace}/{host}");
             let is_called = own.service == host || (is_named && port == Some(own.port));
             let how = match (&own.mesh_service, &own.tls) {
-                (Some(name), _) => format!("with a BackendTLSPolicy, and needs an intention for {name}"),
+                (Some(name), _) => {
+                    format!("with a BackendTLSPolicy, and needs an intention for {name}")
+                }
                 (None, Some(_)) => "outside the mesh, with a BackendTLSPolicy".to_owned(),
                 (None, None) => "outside the mesh, without TLS".to_owned(),
             };
             is_called.then(|| {
                 KubernetesTarget::unknown(format!(
-                    "{caller} calls port {} of the Service {path} {how}. This command does not test such a backend: see the conditions of the route and of the policy",
+                    "{caller} calls port {} of the Service {path} {how}. This command \
+                     does not test such a backend: see the conditions of the route \
+                     and of the policy",
                     own.port
                 ))
             })

@@ -170,8 +170,9 @@ fn policy(cluster: &ClusterFacts<'_>, caller: &str, target: &OutsideTarget) -> E
             cluster.node_name(node)
         )),
         None => MESH.warning(
-            "the mesh denies calls to other hosts (MeshDestinationsOnly) from pods, and on machines with \
-             `redirect-traffic -egress=block`. No such call was denied recently",
+            "the mesh denies calls to other hosts (MeshDestinationsOnly) from pods, and on \
+             machines with `redirect-traffic -egress=block`. No such call was denied \
+             recently",
         ),
     };
     let mesh = entry.map(|entry| &**entry);

@@ -164,17 +164,21 @@ fn snapshot() -> ProxySnapshot {
         }]
         .into(),
         egress: Some(Arc::new(egress())),
-        gateway_pods: crate::plan::GatewayPodsPlan {
-            pods: vec![crate::plan::GatewayPodPlan {
-                id: "out-1".into(),
-                is_terminating_gateway: true,
-                helper: "helper.sock".into(),
-                namespace: "netns/a".into(),
-                address: "192.0.2.7:8443".parse().unwrap(),
-                is_listening: true,
-            }],
-            draining: vec![[192, 0, 2, 8].into()],
-        },
+        gateway_pods: gateway_pods(),
+    }
+}
+
+fn gateway_pods() -> crate::plan::GatewayPodsPlan {
+    crate::plan::GatewayPodsPlan {
+        pods: vec![crate::plan::GatewayPodPlan {
+            id: "out-1".into(),
+            is_terminating_gateway: true,
+            helper: "helper.sock".into(),
+            namespace: "netns/a".into(),
+            address: "192.0.2.7:8443".parse().unwrap(),
+            is_listening: true,
+        }],
+        draining: vec![[192, 0, 2, 8].into()],
     }
 }
 

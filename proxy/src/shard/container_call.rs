@@ -82,12 +82,12 @@ pub(super) fn behind_published_port(
 
 /// A service in the caller's datacenter.
 #[derive(Clone, Debug)]
-pub(super) struct LocalService {
+pub(super) struct DatacenterService {
     name: String,
     datacenter: String,
 }
 
-impl LocalService {
+impl DatacenterService {
     pub(super) fn new(caller: &MeshService, name: &str) -> Option<Self> {
         let SpiffeId::Service { datacenter, .. } = &caller.identity.spiffe else {
             return None;
@@ -103,7 +103,7 @@ impl LocalService {
 #[derive(Clone, Debug)]
 pub(super) struct CallScope {
     scope: ServiceScope,
-    service: LocalService,
+    service: DatacenterService,
 }
 
 impl CallScope {
@@ -114,7 +114,7 @@ impl CallScope {
     ) -> Option<Self> {
         Some(Self {
             scope: scope?,
-            service: LocalService::new(caller, service)?,
+            service: DatacenterService::new(caller, service)?,
         })
     }
 
@@ -137,7 +137,7 @@ pub(super) struct ContainerCall {
     pub(super) instance: Option<Arc<str>>,
     pub(super) scope: Option<CallScope>,
     /// The service that Kubernetes itself routes `to` to, if the call is from a pod to an address of the cluster.
-    pub(super) kubernetes_service: Option<LocalService>,
+    pub(super) kubernetes_service: Option<DatacenterService>,
 }
 
 /// Destination for the next attempt of a call.
@@ -292,7 +292,7 @@ impl ContainerCall {
             return None;
         }
         let is_called_service = || {
-            LocalService::new(called, &called.name)
+            DatacenterService::new(called, &called.name)
                 .is_some_and(|own| is_whole_service(target, &own))
         };
         let endpoint = match listed {
@@ -337,7 +337,7 @@ pub(super) fn port_at(
 }
 
 /// Returns `true` if `target` is `service`, without a subset.
-fn is_whole_service(target: &UpstreamTarget, service: &LocalService) -> bool {
+fn is_whole_service(target: &UpstreamTarget, service: &DatacenterService) -> bool {
     let ServerName::DnsName(name) = &target.server_name else {
         return false;
     };

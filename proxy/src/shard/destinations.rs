@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use super::RefusalCause;
 use super::container_call::{
-    CallScope, CalledAddress, ContainerCall, LocalService, behind_published_port,
+    CallScope, CalledAddress, ContainerCall, DatacenterService, behind_published_port,
 };
 use super::context::ShardContext;
 use crate::config::{
@@ -174,7 +174,7 @@ impl DestinationResolver {
             .outbound_of(&self.context, &service.id, captured, address, call.to)
             .await?;
         if !is_virtual(call.to.ip()) && self.is_in_mesh(&service, call.to) {
-            call.kubernetes_service = LocalService::new(&service, &outbound.destination);
+            call.kubernetes_service = DatacenterService::new(&service, &outbound.destination);
         }
         Ok(CallDestination::Upstream(service, outbound, call))
     }

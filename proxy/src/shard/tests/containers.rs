@@ -6,8 +6,8 @@ use super::*;
 use crate::config::{CapturedContainer, HttpSettings, IDLE_TIMEOUT, UpstreamBranch};
 use crate::plan::{ContainerPlan, FormerAddress};
 use crate::shard::container_call::{
-    CallScope, CalledAddress, ContainerCall, InstanceChoice, LocalService, behind_published_port,
-    port_at,
+    CallScope, CalledAddress, ContainerCall, DatacenterService, InstanceChoice,
+    behind_published_port, port_at,
 };
 use crate::shard::destinations::upstream_at;
 use crate::shard::picker::EndpointPicker;
@@ -142,7 +142,8 @@ async fn kubernetes_service_without_known_instance_is_called_at_its_own_address(
     let picker = EndpointPicker::new(fixtures::context());
     let attempts = |service: Option<&str>, targets: &[(&'static str, &[&str])]| {
         let call = ContainerCall {
-            kubernetes_service: service.and_then(|name| LocalService::new(&services.web, name)),
+            kubernetes_service: service
+                .and_then(|name| DatacenterService::new(&services.web, name)),
             ..ContainerCall::to_service(address("10.96.0.7:80"))
         };
         let targets = targets
