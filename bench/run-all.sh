@@ -18,6 +18,7 @@ agents bench agent production --rounds 2 --seconds 2 --peers consul
 specialists bench specialists --rounds 2 --seconds 2
 memory bench idle agent mesh gateway --rows idle,rss --rounds 1 --beside envoy,haproxy --variants=
 failover bench start restart failover --rounds 1 --peers consul
+keys bench keys --rounds 2 --seconds 2 --peers etcd
 watch bench watch --rounds 1 --seconds 2 --peers=
 scale bench scale --rounds 1 --seconds 1
 members bench members streams --rounds 1

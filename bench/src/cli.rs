@@ -15,8 +15,8 @@ use crate::peer::SystemKind;
 use crate::report::BenchmarkRun;
 use crate::turns::{in_turns, uninterrupted};
 use crate::{
-    acl, agents, catalog, control_plane, failover, fleet, members, mesh, overload, rows, scale,
-    soak, specialists, view_streams, watch,
+    acl, agents, catalog, control_plane, failover, fleet, key_features, members, mesh, overload,
+    rows, scale, soak, specialists, view_streams, watch,
 };
 
 const EARLIER_HOSTS: [IpAddr; 3] = [
@@ -95,6 +95,8 @@ enum BenchmarkGroup {
     Idle,
     Kv,
     Get,
+    /// Incremental watches, pages and TTLs beside etcd, and the memory for each key.
+    Keys,
     Health,
     Dns,
     /// `get` and `health` with access control.
@@ -421,6 +423,7 @@ impl BenchmarkRunner<'_> {
     /// Runs the benchmarks that fill the catalog or need special settings, each on a new cluster.
     async fn run_fresh_cluster_groups(&self, round: usize, system: &BenchSystem) {
         let rows = [
+            BenchmarkGroup::Keys,
             BenchmarkGroup::Acl,
             BenchmarkGroup::Audit,
             BenchmarkGroup::Lease,
@@ -434,6 +437,7 @@ impl BenchmarkRunner<'_> {
         ];
         for what in rows {
             let request = match what {
+                BenchmarkGroup::Keys => system.kind != SystemKind::Consul && self.wants(what),
                 BenchmarkGroup::Views => agents::has_views(system.kind) && self.wants(what),
                 BenchmarkGroup::Audit => system.kind == SystemKind::Weft && self.wants(what),
                 BenchmarkGroup::Specialists => {
@@ -465,6 +469,9 @@ impl BenchmarkRunner<'_> {
             let mut found =
                 |row: String, metrics: RowMetrics| self.note(round, system.name, row, metrics);
             let ended = match what {
+                BenchmarkGroup::Keys => {
+                    uninterrupted(key_features::rows(&cluster, time, &mut found)).await
+                }
                 BenchmarkGroup::Acl => acl::reads(&cluster, time, &mut found).await,
                 BenchmarkGroup::Audit => acl::audited_writes(&cluster, time, &mut found).await,
                 BenchmarkGroup::Lease => rows::lease_reads(&cluster, time, &mut found).await,

@@ -18,6 +18,7 @@ mod failover;
 mod fleet;
 mod grpc;
 mod http;
+mod key_features;
 mod load;
 mod members;
 mod mesh;

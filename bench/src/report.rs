@@ -26,7 +26,7 @@ pub(crate) struct BenchmarkRun {
 }
 
 /// Reported metrics, as (heading, metric name, number of decimals).
-const COLUMNS: [(&str, &str, usize); 81] = [
+const COLUMNS: [(&str, &str, usize); 82] = [
     ("rate/s", "rate_per_s", 0),
     ("p50 µs", "p50_us", 0),
     ("direct p50 µs", "direct_p50_us", 0),
@@ -47,6 +47,7 @@ const COLUMNS: [(&str, &str, usize); 81] = [
     ("lost", "lost", 0),
     ("bytes", "body_bytes", 0),
     ("all ms", "all_answered_ms", 0),
+    ("anonymous bytes/key", "anon_bytes_per_key", 0),
     ("KiB/watcher", "kib_per_watcher", 1),
     ("elections", "terms_passed", 0),
     ("p99 alone µs", "p99_alone_us", 0),
@@ -111,9 +112,10 @@ const COLUMNS: [(&str, &str, usize); 81] = [
 ];
 
 /// Metrics that are compared between systems, as (label, metric name, whether lower is better).
-const RATIOS: [(&str, &str, bool); 21] = [
+const RATIOS: [(&str, &str, bool); 22] = [
     ("CPU", "cpu_us_per_op", true),
     ("rate", "rate_per_s", false),
+    ("memory per key", "anon_bytes_per_key", true),
     ("gap", "gap_p50_ms", true),
     ("read", "first_stale_read_ms", true),
     ("write", "first_write_ms", true),

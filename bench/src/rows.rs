@@ -168,15 +168,27 @@ pub(crate) async fn fill(
     count: u64,
     connections: u64,
 ) -> Result<()> {
+    fill_prefix(cluster, server, "bench/", count, connections).await
+}
+
+/// Like [`fill`], but for the keys under `prefix`.
+pub(crate) async fn fill_prefix(
+    cluster: &BenchCluster,
+    server: usize,
+    prefix: &str,
+    count: u64,
+    connections: u64,
+) -> Result<()> {
     let mut tasks = tokio::task::JoinSet::new();
     for first in 0..connections {
         let kind = cluster.kind;
         let target = cluster.client(server);
+        let prefix = prefix.to_owned();
         tasks.spawn(async move {
             let mut connection = http::BenchConnection::open(target).await?;
             let mut request = Vec::new();
             for n in (first..count).step_by(usize::try_from(connections)?) {
-                kind.put(&mut request, &format!("bench/{n:05}"), &value(n));
+                kind.put(&mut request, &format!("{prefix}{n:05}"), &value(n));
                 let status = connection.exchange(&request).await?;
                 if status != 200 {
                     bail!("write of key {n}: status {status}");

@@ -12,7 +12,7 @@
 ///   Consul, namespaces, reassignment of a service's former virtual address, group join tokens, and machine records.
 /// - Version 7 adds credentials in revocation records, leaf certificate records, additional namespaces in join tokens,
 ///   Docker hosts with their grants of namespaces, ACME certificate profiles, unauthenticated sources of intentions,
-///   and weights in TCP routes.
+///   weights in TCP routes, TTLs of keys, and the history of keys and config entries.
 ///
 /// To add a command, increment this number and set the command's version in `required_cluster_version`.
 ///

@@ -148,7 +148,8 @@ digest_encoded!(
     v1::AclRole,
     v1::AclAuthMethod,
     v1::AclBindingRule,
-    v1::Peering
+    v1::Peering,
+    v1::RecordVersion
 );
 
 /// Returns the digest of one row, which is added to its table's sum.

@@ -35,6 +35,8 @@ struct WatchHubInner {
     slots: AtomicU64,
     watches: AtomicU64,
     wakes: AtomicU64,
+    /// Catalog index of the newest state for which all affected watches have been woken.
+    notified_index: AtomicU64,
 }
 
 impl Default for WatchHubInner {
@@ -45,6 +47,7 @@ impl Default for WatchHubInner {
             slots: AtomicU64::new(0),
             watches: AtomicU64::new(0),
             wakes: AtomicU64::new(0),
+            notified_index: AtomicU64::new(0),
         }
     }
 }
@@ -74,6 +77,8 @@ struct TopicWatchers {
 #[derive(Debug, Default)]
 struct WatchSignal {
     fired: AtomicBool,
+    /// The hub's `notified_index` when the signal fired.
+    unchanged_until: AtomicU64,
     waker: Mutex<Option<Waker>>,
 }
 
@@ -139,13 +144,25 @@ impl WatchHub {
         } else {
             self.inner.take(touched, &mut woken);
         }
+        let unchanged_until = self.notified_index();
         let wakes = woken
             .iter()
             .flatten()
             .flatten()
-            .filter(|signal| signal.fire())
+            .filter(|signal| signal.fire(unchanged_until))
             .count();
         self.inner.wakes.fetch_add(wakes as u64, Ordering::Relaxed);
+    }
+
+    /// Records that all changes up to the catalog index `index` have been published.
+    pub fn mark_notified(&self, index: u64) {
+        self.inner.notified_index.fetch_max(index, Ordering::SeqCst);
+    }
+
+    /// Returns the highest index that was passed to [`Self::mark_notified`].
+    #[must_use]
+    pub fn notified_index(&self) -> u64 {
+        self.inner.notified_index.load(Ordering::SeqCst)
     }
 
     /// Returns the number of active watches, without locking.
@@ -344,10 +361,14 @@ impl TopicWatchers {
 
 impl WatchSignal {
     /// Wakes the watch unless it has already fired. Returns `true` if this call woke the watch.
-    fn fire(&self) -> bool {
-        if self.fired.swap(true, Ordering::AcqRel) {
+    fn fire(&self, unchanged_until: u64) -> bool {
+        // There is only one publisher, so no other thread sets the flag between this check and the store.
+        if self.fired.load(Ordering::Acquire) {
             return false;
         }
+        self.unchanged_until
+            .store(unchanged_until, Ordering::Relaxed);
+        self.fired.store(true, Ordering::SeqCst);
         if let Some(waker) = locked(&self.waker).take() {
             waker.wake();
         }
@@ -360,6 +381,19 @@ impl TopicWatch {
     #[must_use]
     pub fn is_woken(&self) -> bool {
         self.signal.fired.load(Ordering::SeqCst)
+    }
+
+    /// Returns a catalog index up to which none of the topics has changed since the watch was created. A reader that
+    /// looks for changes can skip the states up to this index.
+    #[must_use]
+    pub fn unchanged_until(&self) -> u64 {
+        // Read the hub's index first. The publisher raises it only after waking the affected watches.
+        let notified = self.inner.notified_index.load(Ordering::SeqCst);
+        if self.is_woken() {
+            self.signal.unchanged_until.load(Ordering::Relaxed)
+        } else {
+            notified
+        }
     }
 
     /// Returns a handle that can check whether the watch was woken, even after the watch has been moved.

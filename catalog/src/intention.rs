@@ -594,6 +594,7 @@ mod tests {
                 value: "store".into(),
                 ..v1::KvEntry::default()
             }),
+            ..v1::KvCommand::default()
         }));
         assert_eq!(reason(&mut catalog, "Store-Data"), "intention.deny");
         assert_eq!(reason(&mut catalog, "store-d"), "intention.allow");

@@ -17,6 +17,8 @@
 //! * Access control: `TokenAuthorizer` evaluates the rules of a token. `revocation` checks the credentials of revoked
 //!   machines.
 //! * Sessions: `session::invalidate` starts a lock-delay, and `kv::lock` checks the lock-delay.
+//! * Keys: `kv_changes` and `kv_listing` are the incremental and paged reads. `key_expiry` ends TTLs, and
+//!   `record_key_version` fills the history.
 //! * Namespaces: `config_entry::namespaces` converts the service references in config entries.
 //! * Gateways: `gateway::bind` binds routes to listeners. `route_status` and `gateway_status` report what is not
 //!   served.
@@ -100,6 +102,7 @@ pub use apply::acl::{
 pub use apply::join_token::{
     GROUP_TOKEN_TTL_MILLIS_MAX, JOIN_TOKEN_TTL_MILLIS_MAX, JOIN_TOKENS_MAX,
 };
+pub use apply::key_expiry::EXPIRIES_PER_COMMAND_MAX;
 pub use apply::kv::{KV_KEY_BYTES_MAX, KV_VALUE_BYTES_MAX};
 pub use apply::mesh_ca::{MESH_CA_BYTES_MAX, MESH_CUT_OFFS_MAX, MESH_ROOTS_MAX};
 pub use apply::migration::MIGRATION_PAUSE_MILLIS;
@@ -124,12 +127,18 @@ pub use changed_records::probe::RecordProbe;
 pub use cluster_version::CLUSTER_VERSION_MAX;
 pub use hub::{HubStats, TopicWatch, WatchHub, WatchProbe};
 pub use read::destination::DestinationService;
+pub use read::history::{ConfigEntryEdit, ConfigVersion};
 pub use read::instance_set::{EntryChange, InstanceId, InstanceSet, entry_changes};
+pub use read::kv_changes::KeyChanges;
+pub use read::kv_listing::{KeyOrFolder, KeyRange};
 pub use read::mesh_ca::{is_own_root, without_keys as mesh_ca_without_keys};
 pub use read::txn::is_read;
 pub use read::{IndexedResult, StateReader};
 pub use record::{HASH_FORM, RestoreError, SnapshotRecord};
 pub use service_instance::{InstanceHealth, InstanceHealthRef, ServiceInstance};
+pub use state::history::{
+    CONFIG_HISTORY_BYTES_MAX, KEY_FEATURES_MIN_VERSION, KEY_HISTORY_BYTES_MAX,
+};
 pub use state::{CatalogState, RowCounts, SessionDeadline};
 pub use topics::{
     ReadTrace, TOUCHED_ROWS_MAX, TableTopic, TopicSet, TouchedTopics, WATCHED_ROWS_MAX, WatchTopic,

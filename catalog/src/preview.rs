@@ -40,11 +40,18 @@ impl CatalogState {
             Command::Kv(v1::KvCommand {
                 verb,
                 entry: Some(entry),
+                ttl_millis,
+                ..
             }) => match v1::KvVerb::try_from(*verb) {
+                // The deadline moves unless the key was written in the same millisecond.
+                Ok(v1::KvVerb::Set) if *ttl_millis > 0 => true,
                 Ok(v1::KvVerb::Set) => self
                     .kv
                     .get(&entry.key[..])
                     .is_none_or(|known| known.value != entry.value),
+                Ok(v1::KvVerb::Renew) => {
+                    entry.modify_index == 0 && self.key_expiries.ttl_millis(&entry.key) > 0
+                }
                 Ok(v1::KvVerb::DeleteTree) => self
                     .kv
                     .range(entry.key.clone()..)
@@ -80,6 +87,7 @@ impl CatalogState {
             rows: None,
             stale_nodes: None,
             is_rebuild: false,
+            author: Some(""),
         };
         match &command {
             Command::ConfigEntry(command) => config_entry::command(&mut change, command),

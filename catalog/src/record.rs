@@ -91,6 +91,22 @@ pub enum SnapshotRecord {
     /// fields, so this record, which they do not recognize, makes them reject the snapshot instead.
     #[prost(message, tag = "38")]
     RequiredVersion(v1::ClusterVersion),
+    #[prost(message, tag = "39")]
+    KeyTtl(KeyTtlRecord),
+    #[prost(message, tag = "40")]
+    KeyVersion(v1::RecordVersion),
+    #[prost(message, tag = "41")]
+    ConfigVersion(v1::RecordVersion),
+}
+
+/// The TTL of a key.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct KeyTtlRecord {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: Bytes,
+    /// The TTL, with a deadline in the time of the TTL clock.
+    #[prost(message, required, tag = "2")]
+    pub expiry: v1::KeyExpiry,
 }
 
 /// A snapshot record of data imported from a peer.
@@ -109,7 +125,7 @@ pub struct RecordMessage {
     /// The record, or `None` if its type was added in a newer version.
     #[prost(
         oneof = "SnapshotRecord",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41"
     )]
     pub record: Option<SnapshotRecord>,
 }
@@ -151,6 +167,9 @@ pub struct StateMetadata {
     /// Number of forced recoveries (`weft recover`).
     #[prost(uint64, tag = "11")]
     pub recoveries: u64,
+    /// Amount by which the clock for the TTLs of keys is behind cluster time.
+    #[prost(uint64, tag = "12")]
+    pub ttl_paused_millis: u64,
 }
 
 /// Last-modified index of each ACL table, and the state of one-time ACL initialization.

@@ -6,6 +6,7 @@
 
 mod acl;
 pub(crate) mod destination;
+mod history;
 mod instance;
 mod machine;
 mod peering;
@@ -25,6 +26,7 @@ use crate::digest::HashedTable;
 use crate::keys::{self, FoldedName, NamePair, NamePairRef, NameTriple, NameTripleRef};
 use crate::mesh;
 use crate::prepared_query_name;
+use crate::state::key_journal::ChangedKeys;
 use crate::state::{CatalogState, MESH_CA_KEY};
 use crate::topics::{TableTopic, TouchedTopics, WatchTopic};
 
@@ -40,6 +42,9 @@ pub(crate) struct StateChange<'a> {
     /// True when rebuilding from a snapshot. Node and service indexes are then restored from the snapshot instead of
     /// being bumped.
     pub(crate) is_rebuild: bool,
+    /// Accessor ID of the command's author, which may be empty. `None` if the changes are not recorded in the history,
+    /// because they copy rows from a snapshot, a view or a peer.
+    pub(crate) author: Option<&'a str>,
 }
 
 impl StateChange<'_> {
@@ -364,19 +369,36 @@ impl StateChange<'_> {
         if was_held != entry.session {
             self.update_held_keys(&key, was_held, &entry.session);
         }
+        if !self.is_rebuild {
+            let changed = ChangedKeys::Key(key.clone());
+            self.state.key_journal.push(self.index, changed);
+        }
         self.bump_table(TableTopic::Kv);
         self.touched.row(WatchTopic::Key(key));
     }
 
-    /// Removes a key. The caller must add a tombstone for the key or for the deleted prefix.
+    /// Removes a key. The caller must add a tombstone and a journal entry for the key or for the deleted prefix.
     pub(crate) fn drop_kv(&mut self, key: &Bytes) -> bool {
         let Some(before) = self.state.kv.remove(&key[..]) else {
             return false;
         };
+        self.record_key_version(Some(&before), None);
+        self.set_key_ttl(key, 0);
         self.update_held_keys(key, &before.session, "");
         self.bump_table(TableTopic::Kv);
         self.touched.row(WatchTopic::Key(key.clone()));
         true
+    }
+
+    /// Restarts the TTL of a key, or removes the TTL if `ttl_millis` is 0. Does not wake watchers.
+    pub(crate) fn set_key_ttl(&mut self, key: &Bytes, ttl_millis: u64) {
+        let now = self.state.scalars.cluster_time;
+        let expiries = &mut self.state.key_expiries;
+        if ttl_millis > 0 {
+            Arc::make_mut(expiries).start(key.clone(), ttl_millis, now);
+        } else if expiries.ttl_millis(key) > 0 {
+            Arc::make_mut(expiries).remove(key);
+        }
     }
 
     fn update_held_keys(&mut self, key: &Bytes, from: &str, to: &str) {
@@ -483,6 +505,7 @@ impl StateChange<'_> {
             self.state.config_bytes -= before.json().len() as u64;
             self.remove_references(before, Some(&entry));
         }
+        self.record_config_version(before.as_deref(), Some(&entry));
         self.update_gateway_links(before.as_deref(), Some(&entry));
         self.update_destinations(before.as_deref(), Some(&entry));
         self.bump_config(kind, name);
@@ -495,6 +518,7 @@ impl StateChange<'_> {
         };
         self.state.config_bytes -= before.json().len() as u64;
         self.remove_references(&before, None);
+        self.record_config_version(Some(&before), None);
         self.update_gateway_links(Some(&before), None);
         self.update_destinations(Some(&before), None);
         self.bump_config(FoldedName::from(kind.as_str()), name.clone());

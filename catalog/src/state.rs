@@ -4,9 +4,13 @@
 //! [`crate::apply`] modifies the state through [`crate::rows`].
 
 mod acl;
+pub(crate) mod history;
 mod join_token;
+mod key_expiry;
+pub(crate) mod key_journal;
 mod peering;
 mod revocation;
+pub(crate) mod version_table;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -24,6 +28,7 @@ use crate::staged_restore::StagedRestore;
 
 pub(crate) use acl::{AclLink, AclTables};
 pub(crate) use join_token::JoinTokenTable;
+pub(crate) use key_expiry::KeyExpiryTable;
 pub(crate) use peering::PeeringTables;
 pub(crate) use revocation::RevocationTable;
 
@@ -145,6 +150,10 @@ pub struct CatalogState {
     pub(crate) acl: Arc<AclTables>,
     /// Peering tables. Wrapped in a single `Arc` to keep cloning the state cheap.
     pub(crate) peerings: Arc<PeeringTables>,
+    /// TTLs of keys. Wrapped in an `Arc` to keep cloning the state cheap.
+    pub(crate) key_expiries: Arc<KeyExpiryTable>,
+    /// Earlier versions of keys and config entries. Wrapped in an `Arc` to keep cloning the state cheap.
+    pub(crate) history: Arc<history::HistoryTables>,
     // Tombstones, lock-delays and last-modified indexes.
     pub(crate) key_tombstones: HashedTable<Bytes, u64>,
     pub(crate) tree_tombstones: HashedTable<Bytes, u64>,
@@ -185,6 +194,7 @@ pub struct CatalogState {
     pub(crate) sessions_by_node: OrdSet<NamePair>,
     pub(crate) sessions_by_check: OrdSet<NameTriple>,
     pub(crate) keys_by_session: OrdSet<(FoldedName, Bytes)>,
+    pub(crate) key_journal: key_journal::KeyJournal,
     pub(crate) deadlines: OrdSet<(u64, FoldedName)>,
     /// Total size of all config entries, in bytes of canonical JSON.
     pub(crate) config_bytes: u64,
@@ -214,6 +224,16 @@ pub struct RowCounts {
     pub instances: usize,
     pub checks: usize,
     pub kv_entries: usize,
+    /// Number of keys that have a TTL.
+    pub kv_ttls: usize,
+    /// Number of versions in the history of keys.
+    pub kv_versions: usize,
+    /// Size of the history of keys, as counted towards its limit.
+    pub kv_history_bytes: usize,
+    /// Number of versions in the history of config entries.
+    pub config_versions: usize,
+    /// Size of the history of config entries, as counted towards its limit.
+    pub config_history_bytes: usize,
     pub sessions: usize,
     /// Number of config entries of all kinds.
     pub config_entries: usize,
@@ -395,6 +415,9 @@ impl CatalogState {
         }
         self.acl.digest(&mut fold);
         self.peerings.digest(&mut fold);
+        self.key_expiries.digest(&mut fold);
+        self.history.keys.digest(&mut fold);
+        self.history.config.digest(&mut fold);
         if let Some(staging) = &self.staging {
             staging.digest(&mut fold);
         }
@@ -451,6 +474,11 @@ impl CatalogState {
             instances: self.services.len(),
             checks: self.checks.len(),
             kv_entries: self.kv.len(),
+            kv_ttls: self.key_expiries.len(),
+            kv_versions: self.history.keys.len(),
+            kv_history_bytes: self.history.keys.size_bytes(),
+            config_versions: self.history.config.len(),
+            config_history_bytes: self.history.config.size_bytes(),
             sessions: self.sessions.len(),
             config_entries: self.config.len(),
             prepared_queries: self.queries.len(),

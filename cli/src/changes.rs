@@ -10,6 +10,7 @@ use weft_proto::duration;
 use weft_proto::ids::UnixMillis;
 
 use super::client::{AgentHttpClient, ClientArgs, decode};
+use super::config_history::{self, RevertArgs};
 use super::failure::{CliFailure, CliResult};
 use super::output::{self, OutputFormat, fixed_columns, note, row};
 
@@ -24,10 +25,11 @@ const WIDTHS: [usize; 7] = [8, 20, 12, 24, 12, 12, 36];
 /// Show recent changes to config entries, services, checks, nodes, ACLs and the leader
 ///
 /// Changes are listed from oldest to newest. Each server keeps a limited history, which begins when the server starts. With
-/// -o json or -o yaml, each change includes the record before and after the change.
+/// -o json or -o yaml, each change includes the record before and after the change. -undo reverts a change of
+/// config entries or intentions, unless they were changed again.
 #[derive(clap::Args)]
 #[command(
-    after_help = "Examples:\n  weft changes -since=15m\n  weft changes -kind=config-entry -name=service-splitter/web\n  weft changes -kind=check -follow"
+    after_help = "Examples:\n  weft changes -since=15m\n  weft changes -kind=config-entry -name=service-splitter/web\n  weft changes -kind=check -follow\n  weft changes -undo=42 -dry-run"
 )]
 pub struct ChangesArgs {
     /// Show only changes after this catalog index, or within this time, such as 15m
@@ -42,6 +44,11 @@ pub struct ChangesArgs {
     /// Keep printing new changes until interrupted
     #[arg(long)]
     follow: bool,
+    /// Revert the change of config entries or intentions at this index
+    #[arg(long, value_name = "INDEX", conflicts_with_all = ["since", "kind", "name", "follow"])]
+    undo: Option<u64>,
+    #[command(flatten)]
+    revert: RevertArgs,
     #[command(flatten)]
     client: ClientArgs,
 }
@@ -70,6 +77,12 @@ pub fn run(args: ChangesArgs) -> CliResult {
 }
 
 async fn changes(client: AgentHttpClient, args: &ChangesArgs) -> CliResult {
+    if let Some(index) = args.undo {
+        return config_history::undo(&client, index, &args.revert).await;
+    }
+    if args.revert.is_given() {
+        return Err(CliFailure::usage("-dry-run and -wait require -undo"));
+    }
     let (mut index, oldest) = match args.since {
         None => (None, 0),
         Some(ChangesStart::Index(index)) => (Some(index), 0),
@@ -106,6 +119,7 @@ async fn changes(client: AgentHttpClient, args: &ChangesArgs) -> CliResult {
             }
         }
         if !args.follow {
+            offer_undo(&page, oldest);
             return Ok(());
         }
         index = page.response.index.or(index);
@@ -151,6 +165,19 @@ impl ChangesPage {
             .map_or(&[][..], Vec::as_slice);
         let changes = self.response.changes.iter().zip(originals).rev();
         changes.filter(move |(change, _)| change.at_millis >= oldest_millis)
+    }
+}
+
+/// Prints the command that reverts the newest listed change of a config entry, if there is such a change.
+fn offer_undo(page: &ChangesPage, oldest_millis: u64) {
+    let changes = page.in_chronological_order(oldest_millis);
+    let revertible = changes
+        .filter(|(change, _)| change.kind == "config-entry" && !change.name.starts_with("canary/"));
+    if let Some((change, _)) = revertible.last() {
+        note!(
+            "note: to undo a change of a config entry, pass its index, as in: weft changes -undo={}",
+            change.index
+        );
     }
 }
 

@@ -1,4 +1,4 @@
-//! `weft config read|write|list|delete|plan|chain`.
+//! `weft config read|write|list|delete|plan|chain|history|diff|rollback`.
 
 use bytes::Bytes;
 use http::Method;
@@ -12,6 +12,7 @@ use super::config_delete::{ConfigEntryDeleteArgs, delete};
 use super::config_entry::{
     check_cas, entry_kind, entry_name, path, print_change, print_warnings, put_entry,
 };
+use super::config_history::{self, ConfigDiffArgs, ConfigHistoryArgs, ConfigRollbackArgs};
 use super::config_list::{ConfigEntryListArgs, list};
 use super::config_plan::{self, ConfigPlanArgs};
 use super::config_selector::ConfigSelectorArgs;
@@ -43,6 +44,18 @@ enum ConfigEntrySubcommand {
         after_help = "Examples:\n  weft config delete service-router/web\n  weft config delete -filename web-router.hcl\n  weft config delete -kind service-defaults -name web -cas -modify-index=27"
     )]
     Delete(ConfigEntryDeleteArgs),
+    /// Show the difference between two versions of a config entry
+    #[command(
+        after_help = "Examples:\n  weft config diff service-defaults/web\n  weft config diff -from=27 -to=42 service-intentions/db"
+    )]
+    Diff(ConfigDiffArgs),
+    /// List the last ten versions of a config entry, with their times and authors
+    ///
+    /// The entry may have been deleted. The intentions for a service are in its service-intentions entry.
+    #[command(
+        after_help = "Examples:\n  weft config history service-defaults/web\n  weft config history -o json service-intentions/db"
+    )]
+    History(ConfigHistoryArgs),
     /// List config entries
     ///
     /// Without a kind, prints the entries of all kinds as KIND/NAME, which weft config read and weft config delete accept.
@@ -67,6 +80,13 @@ enum ConfigEntrySubcommand {
         after_help = "Examples:\n  weft config read service-defaults/web\n  weft config read -o yaml proxy-defaults/global\n  weft config read -kind service-splitter -name web"
     )]
     Read(ConfigEntryReadArgs),
+    /// Write an earlier version of a config entry again
+    ///
+    /// The rollback is an ordinary write: it needs the same permissions, and becomes the newest version.
+    #[command(
+        after_help = "Examples:\n  weft config rollback -dry-run service-defaults/web\n  weft config rollback -to=27 -wait=10s service-intentions/db"
+    )]
+    Rollback(ConfigRollbackArgs),
     /// Write config entries from files in HCL, JSON or YAML, or from standard input
     #[command(
         after_help = "Examples:\n  weft config write web-router.hcl\n  echo 'Kind = \"mesh\"' | weft config write -\n  weft config write -cas -modify-index=27 web-router.hcl\n  weft config write -wait=10s web-defaults.hcl"
@@ -112,6 +132,17 @@ pub fn run(args: ConfigEntryArgs) -> CliResult {
         }
         ConfigEntrySubcommand::Read(args) => {
             super::with_client(&args.client, |client| read(client, &args))
+        }
+        ConfigEntrySubcommand::History(args) => super::with_client(&args.client, |client| {
+            config_history::history(client, &args)
+        }),
+        ConfigEntrySubcommand::Diff(args) => super::with_client(&args.target.client, |client| {
+            config_history::diff(client, &args)
+        }),
+        ConfigEntrySubcommand::Rollback(args) => {
+            super::with_client(&args.target.client, |client| {
+                config_history::rollback(client, &args)
+            })
         }
         ConfigEntrySubcommand::List(args) => {
             super::with_client(&args.client, |client| list(client, &args))

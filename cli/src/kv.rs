@@ -1,4 +1,4 @@
-//! `weft kv get|put|delete`; see `kv_file` for `export` and `import`.
+//! `weft kv get|put|delete`; the other subcommands are in the modules named `kv_*`.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -15,7 +15,10 @@ use super::client::{AgentHttpClient, ClientArgs, decode};
 use super::failure::{CliExit, CliFailure, CliResult};
 use super::input::{decode_base64, read_value_argument};
 use super::kv_file::{self, KvExportArgs, KvImportArgs};
-use super::kv_names::{self, without_leading_slash};
+use super::kv_history::{self, KvDiffArgs, KvHistoryArgs, KvRollbackArgs};
+use super::kv_names::{self, require_key, without_leading_slash};
+use super::kv_pages::{self, KvPageArgs};
+use super::kv_ttl::{self, KvRenewArgs, KvTtlArgs};
 use super::output::{self, OutputFormat, row};
 
 /// Read and write the key-value store
@@ -28,11 +31,19 @@ pub struct KvArgs {
 
 #[derive(clap::Subcommand)]
 enum KvSubcommand {
+    /// Print the number of keys under a prefix
+    #[command(after_help = "Examples:\n  weft kv count app/")]
+    Count(KvCountArgs),
     /// Delete a key, or all keys under a prefix
     ///
     /// If there is nothing to delete, the command reports that and exits with 0.
     #[command(after_help = "Examples:\n  weft kv delete color\n  weft kv delete -recurse app/")]
     Delete(KvDeleteArgs),
+    /// Show the difference between two versions of a key
+    #[command(
+        after_help = "Examples:\n  weft kv diff app/color\n  weft kv diff -from=27 -to=42 app/color"
+    )]
+    Diff(KvDiffArgs),
     /// Print the keys under a prefix as JSON for `kv import`
     #[command(
         after_help = "Examples:\n  weft kv export app/ > app.json\n  weft kv export -http-addr=10.0.0.1:8500 > all.json"
@@ -41,16 +52,45 @@ enum KvSubcommand {
     /// Read a key, or all keys under a prefix
     #[command(after_help = "Examples:\n  weft kv get color\n  weft kv get -keys -separator=/ app/")]
     Get(KvGetArgs),
+    /// List the versions of a key, with their times and authors
+    ///
+    /// Servers keep versions for the prefixes that a kv-history config entry selects. Reading them requires write
+    /// permission on the key.
+    #[command(after_help = "Examples:\n  weft kv history app/color")]
+    History(KvHistoryArgs),
     /// Import keys from the output of `kv export`
     #[command(
         after_help = "Examples:\n  weft kv import @app.json\n  weft kv import -prefix=copy/ - < app.json"
     )]
     Import(KvImportArgs),
+    /// Remove the TTL of a key, and keep its value
+    #[command(after_help = "Examples:\n  weft kv persist color")]
+    Persist(KvTtlArgs),
     /// Write a key
     #[command(
-        after_help = "Examples:\n  weft kv put color red\n  weft kv put -cas -modify-index=42 color @value.txt"
+        after_help = "Examples:\n  weft kv put color red\n  weft kv put -cas -modify-index=42 color @value.txt\n  weft kv put -ttl=1h color red"
     )]
     Put(KvPutArgs),
+    /// Restart, set or change the TTL of a key, and keep its value
+    #[command(
+        after_help = "Examples:\n  weft kv renew -ttl=1h color\n  weft kv put -ttl=1h color red && weft kv renew color"
+    )]
+    Renew(KvRenewArgs),
+    /// Write an earlier version of a key again
+    ///
+    /// The value, flags and TTL are restored with a check-and-set, and become the newest version.
+    #[command(
+        after_help = "Examples:\n  weft kv rollback app/color\n  weft kv rollback -to=27 app/color"
+    )]
+    Rollback(KvRollbackArgs),
+}
+
+#[derive(clap::Args)]
+struct KvCountArgs {
+    #[command(flatten)]
+    at: KeyOrPrefix,
+    #[command(flatten)]
+    client: ClientArgs,
 }
 
 #[derive(clap::Args)]
@@ -82,6 +122,8 @@ struct KvGetArgs {
     #[arg(long, default_value = "/", hide_default_value = true)]
     separator: String,
     #[command(flatten)]
+    page: KvPageArgs,
+    #[command(flatten)]
     at: KeyOrPrefix,
     #[command(flatten)]
     client: ClientArgs,
@@ -110,6 +152,9 @@ struct KvPutArgs {
     /// ID of the session for -acquire and -release
     #[arg(long, default_value = "", hide_default_value = true, value_name = "ID")]
     session: String,
+    /// Delete the key after this time, such as 30s, unless it is renewed. Without -ttl, the write removes the key's TTL
+    #[arg(long, value_name = "DURATION", value_parser = kv_ttl::parse_ttl, conflicts_with_all = ["acquire", "release"])]
+    ttl: Option<String>,
     /// Key
     #[arg(allow_negative_numbers = true)]
     key: String,
@@ -132,6 +177,9 @@ struct KvDeleteArgs {
     /// Expected modify index of the key, for -cas
     #[arg(long, default_value_t = 0, value_name = "INDEX")]
     modify_index: u64,
+    /// Also erase the history
+    #[arg(long)]
+    purge: bool,
     /// Delete all keys under the prefix
     #[arg(long)]
     recurse: bool,
@@ -151,6 +199,24 @@ pub fn run(args: KvArgs) -> CliResult {
         }
         KvSubcommand::Delete(args) => {
             super::with_client(&args.client, |client| delete(client, &args))
+        }
+        KvSubcommand::Count(args) => super::with_client(&args.client, |client| {
+            kv_pages::count(client, without_leading_slash(&args.at.key))
+        }),
+        KvSubcommand::History(args) => {
+            super::with_client(&args.client, |client| kv_history::history(client, &args))
+        }
+        KvSubcommand::Diff(args) => super::with_client(&args.target.client, |client| {
+            kv_history::diff(client, &args)
+        }),
+        KvSubcommand::Rollback(args) => super::with_client(&args.target.client, |client| {
+            kv_history::rollback(client, &args)
+        }),
+        KvSubcommand::Renew(args) => {
+            super::with_client(&args.target.client, |client| kv_ttl::renew(client, &args))
+        }
+        KvSubcommand::Persist(args) => {
+            super::with_client(&args.client, |client| kv_ttl::persist(client, &args))
         }
         KvSubcommand::Get(args) => super::with_client(&args.client, |client| get(client, &args)),
         KvSubcommand::Put(args) => super::with_client(&args.client, |client| put(client, &args)),
@@ -180,22 +246,10 @@ pub fn refuse_flag_in_place_of_value(matches: &ArgMatches) -> Result<(), String>
     }
 }
 
-fn require_key(key: &str) -> Result<&str, CliFailure> {
-    let key = without_leading_slash(key);
-    if key.is_empty() {
-        Err(CliFailure::new(
-            CliExit::Negative,
-            "Error! Missing KEY argument",
-        ))
-    } else {
-        Ok(key)
-    }
-}
-
 async fn get(client: AgentHttpClient, args: &KvGetArgs) -> CliResult {
     let key = without_leading_slash(&args.at.key);
     if args.keys {
-        return keys(client, key, &args.separator).await;
+        return keys(client, key, args).await;
     }
     if !args.recurse {
         require_key(key)?;
@@ -205,9 +259,7 @@ async fn get(client: AgentHttpClient, args: &KvGetArgs) -> CliResult {
     } else {
         &[]
     };
-    let answer = client
-        .send(Method::GET, &format!("/v1/kv/{key}"), query, Bytes::new())
-        .await?;
+    let answer = args.page.read(&client, key, query).await?;
     if answer.is_missing_key() && args.recurse {
         return if client.format() == OutputFormat::Json {
             output::json(&json!([]))
@@ -248,16 +300,9 @@ async fn get(client: AgentHttpClient, args: &KvGetArgs) -> CliResult {
     Ok(())
 }
 
-async fn keys(client: AgentHttpClient, prefix: &str, separator: &str) -> CliResult {
-    let query = [("keys", ""), ("separator", separator)];
-    let answer = client
-        .send(
-            Method::GET,
-            &format!("/v1/kv/{prefix}"),
-            &query,
-            Bytes::new(),
-        )
-        .await?;
+async fn keys(client: AgentHttpClient, prefix: &str, args: &KvGetArgs) -> CliResult {
+    let query = [("keys", ""), ("separator", &args.separator)];
+    let answer = args.page.read(&client, prefix, &query).await?;
     let keys = match answer.status {
         _ if answer.is_missing_key() => Value::Array(Vec::new()),
         status if status.is_success() => answer.json()?,
@@ -290,18 +335,29 @@ fn details(pair: &KvPairEntry, base64: bool) -> Result<String, CliFailure> {
     } else {
         &pair.session
     };
-    let rows = [
+    let mut rows = vec![
         row(["CreateIndex", &pair.create_index.to_string()]),
         row(["Flags", &pair.flags.to_string()]),
         row(["Key", &printable_line(&pair.key)]),
         row(["LockIndex", &pair.lock_index.to_string()]),
         row(["ModifyIndex", &pair.modify_index.to_string()]),
         row(["Session", session]),
-        row(["Value", &String::from_utf8_lossy(&value(pair, base64)?)]),
     ];
+    if !pair.ttl.is_empty() {
+        rows.extend([
+            row(["TTL", &pair.ttl]),
+            row(["ExpiresAt", &pair.expires_at]),
+        ]);
+    }
+    rows.push(row([
+        "Value",
+        &String::from_utf8_lossy(&value(pair, base64)?),
+    ]));
     // Match Consul's output, which aligns the values in a fixed column.
-    let lines = rows.map(|row| format!("{:<16} {}", row[0], row[1]).trim_end().to_owned());
-    Ok(lines.join("\n"))
+    let lines = rows
+        .iter()
+        .map(|row| format!("{:<16} {}", row[0], row[1]).trim_end().to_owned());
+    Ok(lines.collect::<Vec<_>>().join("\n"))
 }
 
 async fn put(client: AgentHttpClient, args: &KvPutArgs) -> CliResult {
@@ -334,6 +390,10 @@ async fn put(client: AgentHttpClient, args: &KvPutArgs) -> CliResult {
     query.extend(args.cas.then_some(("cas", index.as_str())));
     query.extend(args.acquire.then_some(("acquire", args.session.as_str())));
     query.extend(args.release.then_some(("release", args.session.as_str())));
+    if let Some(ttl) = &args.ttl {
+        kv_ttl::require_ttl_support(&client, key).await?;
+        query.push(("ttl", ttl));
+    }
     let done = client
         .put(&format!("/v1/kv/{key}"), &query, data)
         .await?
@@ -391,6 +451,7 @@ async fn delete(client: AgentHttpClient, args: &KvDeleteArgs) -> CliResult {
     let mut query: Vec<(&str, &str)> = Vec::new();
     query.extend(args.recurse.then_some(("recurse", "")));
     query.extend(args.cas.then_some(("cas", index.as_str())));
+    query.extend(args.purge.then_some(("purge", "")));
     let answer = client
         .call(
             Method::DELETE,
@@ -405,22 +466,29 @@ async fn delete(client: AgentHttpClient, args: &KvDeleteArgs) -> CliResult {
             format!("Error! Did not delete key {key}: CAS failed"),
         ));
     }
-    let result = json!({"key": key, "recurse": args.recurse, "done": "deleted"});
+    if args.purge && !answer.has_applied("purge") {
+        let message = format!("{key} was deleted, but the server does not support -purge");
+        return Err(CliFailure::new(CliExit::Negative, message)
+            .hint("servers before weft 0.3 keep no history"));
+    }
+    let done = if args.purge { "purged" } else { "deleted" };
+    let result = json!({"key": key, "recurse": args.recurse, "done": done});
     if is_missing {
         return print_nothing_deleted(&client, args, key, &result).await;
     }
-    let what = if args.recurse {
-        "Deleted keys with prefix"
-    } else {
-        "Deleted key"
+    let what = match (args.purge, args.recurse) {
+        (false, true) => "Deleted keys with prefix",
+        (false, false) => "Deleted key",
+        (true, true) => "Deleted keys and history with prefix",
+        (true, false) => "Deleted key and history",
     };
     output::print_result(client.format(), format!("Success! {what}: {key}"), result)
 }
 
 /// Returns `true` if the key or prefix is confirmed not to exist. The result affects only the printed message.
 async fn has_nothing_to_delete(client: &AgentHttpClient, args: &KvDeleteArgs, key: &str) -> bool {
-    // A stale read could miss a key that was just written.
-    if args.cas || args.client.stale {
+    // A stale read could miss a key that was just written. A deleted key may still have a history to purge.
+    if args.cas || args.purge || args.client.stale {
         false
     } else if args.recurse {
         kv_names::is_prefix_empty(client, key).await

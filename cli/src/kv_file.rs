@@ -1,6 +1,6 @@
 //! `weft kv export|import`: exports and imports keys as JSON in Consul's format.
 //!
-//! The format is `[{"key", "flags", "value"}]`, with values in base64. An import also accepts the API's format
+//! The format is `[{"key", "flags", "value"}]`, with values in base64, and `ttl` for a key that has a TTL. An import also accepts the API's format
 //! (`/v1/kv/?recurse`), with capitalized names and additional fields. An import validates the whole file before it
 //! writes the first key.
 //!
@@ -10,7 +10,6 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use bytes::Bytes;
-use http::Method;
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
@@ -18,6 +17,7 @@ use weft_api::kv::KvPairEntry;
 use weft_base::excerpt;
 use weft_base::terminal::printable_line;
 use weft_catalog::{KV_KEY_BYTES_MAX, KV_VALUE_BYTES_MAX};
+use weft_proto::key_ttl::KeyTtlError;
 use weft_proto::service_name::is_default;
 
 use super::client::{AgentHttpClient, ClientArgs, escaped_path_length};
@@ -27,8 +27,9 @@ use super::input::{
 };
 use super::kv_names::without_leading_slash;
 use super::output::{self, OutputFormat, note};
+use super::{kv_pages, kv_ttl};
 
-const FIELDS: [&str; 3] = ["key", "flags", "value"];
+const FIELDS: [&str; 4] = ["key", "flags", "value", "ttl"];
 /// Maximum number of unknown fields to list in warnings.
 const WARNINGS_MAX: usize = 10;
 /// Keys up to this length fit into the request line of any agent and reverse proxy.
@@ -76,18 +77,11 @@ struct KvFileEntry {
     key: String,
     flags: u64,
     value: Bytes,
+    ttl: Option<String>,
 }
 
 pub(super) async fn export(client: AgentHttpClient, args: &KvExportArgs) -> CliResult {
-    let path = format!("/v1/kv/{}", without_leading_slash(&args.prefix));
-    let answer = client
-        .send(Method::GET, &path, &[("recurse", "")], Bytes::new())
-        .await?;
-    let pairs: Vec<KvPairEntry> = match answer.status {
-        _ if answer.is_missing_key() => Vec::new(),
-        status if status.is_success() => answer.decode()?,
-        _ => return Err(answer.failure_of_status()),
-    };
+    let pairs = kv_pages::read_all(&client, without_leading_slash(&args.prefix)).await?;
     let entries: Vec<String> = pairs.iter().map(entry_text).collect();
     if entries.is_empty() {
         return output::line("[]");
@@ -101,7 +95,11 @@ fn entry_text(pair: &KvPairEntry) -> String {
     let key = json!(pair.key);
     let value = json!(pair.value);
     let flags = pair.flags;
-    format!("\t{{\n\t\t\"key\": {key},\n\t\t\"flags\": {flags},\n\t\t\"value\": {value}\n\t}}")
+    let ttl = match pair.ttl.as_str() {
+        "" => String::new(),
+        ttl => format!(",\n\t\t\"ttl\": {}", json!(ttl)),
+    };
+    format!("\t{{\n\t\t\"key\": {key},\n\t\t\"flags\": {flags},\n\t\t\"value\": {value}{ttl}\n\t}}")
 }
 
 pub(super) async fn import(client: AgentHttpClient, args: &KvImportArgs) -> CliResult {
@@ -110,6 +108,14 @@ pub(super) async fn import(client: AgentHttpClient, args: &KvImportArgs) -> CliR
         note!("warning: {warning}");
     }
     check_size_limits(&client, &file.entries).await?;
+    if let Some(entry) = file.entries.iter().find(|entry| entry.ttl.is_some()) {
+        let context = format!(
+            "Error! Nothing was imported: {} has a TTL",
+            shown_key(&entry.key)
+        );
+        let support = kv_ttl::require_ttl_support(&client, &entry.key).await;
+        support.map_err(|failure| failure.context(&context))?;
+    }
     let mut imported = Vec::new();
     for entry in &file.entries {
         write(&client, entry).await.map_err(|failure| {
@@ -163,10 +169,10 @@ async fn check_size_limits(client: &AgentHttpClient, entries: &[KvFileEntry]) ->
 
 async fn write(client: &AgentHttpClient, entry: &KvFileEntry) -> CliResult {
     let flags = entry.flags.to_string();
-    let query: &[(&str, &str)] = &[("flags", &flags)];
-    let query = if entry.flags == 0 { &[] } else { query };
+    let mut query = Vec::from_iter((entry.flags != 0).then_some(("flags", flags.as_str())));
+    query.extend(entry.ttl.as_deref().map(|ttl| ("ttl", ttl)));
     let path = format!("/v1/kv/{}", entry.key);
-    let answer = client.put(&path, query, entry.value.clone()).await?;
+    let answer = client.put(&path, &query, entry.value.clone()).await?;
     if answer.text() != "true" {
         return Err(CliFailure::new(
             CliExit::Negative,
@@ -294,19 +300,22 @@ fn entry(item: &str, number: usize, prefix: &str) -> Result<(KvFileEntry, Vec<St
     let mut key = None;
     let mut flags = None;
     let mut value = None;
+    let mut ttl = None;
     let mut unknown = Vec::new();
     for (name, field) in fields {
         let place = match name.to_ascii_lowercase().as_str() {
             "key" => &mut key,
             "flags" => &mut flags,
             "value" => &mut value,
+            "ttl" => &mut ttl,
             "namespace" | "partition" if !field.as_str().is_none_or(is_default) => {
                 return Err(format!(
                     "entry {number} has the {name} {}, but keys exist only in default: remove the field, and use -prefix",
                     quoted(&field)
                 ));
             }
-            "createindex" | "modifyindex" | "lockindex" | "session" | "namespace" | "partition" => {
+            "createindex" | "modifyindex" | "lockindex" | "session" | "expiresat" | "namespace"
+            | "partition" => {
                 continue;
             }
             _ => {
@@ -376,9 +385,18 @@ fn entry(item: &str, number: usize, prefix: &str) -> Result<(KvFileEntry, Vec<St
             key,
             flags,
             value: value.into(),
+            ttl: ttl_of(ttl).map_err(|why| format!("the ttl of {shown}: {why}"))?,
         },
         unknown,
     ))
+}
+
+fn ttl_of(field: Option<Value>) -> Result<Option<String>, KeyTtlError> {
+    match field.unwrap_or_default() {
+        Value::Null => Ok(None),
+        Value::String(text) => kv_ttl::parse_ttl(&text).map(Some),
+        other => kv_ttl::parse_ttl(&other.to_string()).map(Some),
+    }
 }
 
 /// Validates a key with the same rules as `PUT /v1/kv/`.

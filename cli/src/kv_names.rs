@@ -101,6 +101,19 @@ pub(crate) fn without_leading_slash(key: &str) -> &str {
     key.strip_prefix('/').unwrap_or(key)
 }
 
+/// Returns the key without a leading slash, or an error if the key is empty.
+pub(super) fn require_key(key: &str) -> Result<&str, CliFailure> {
+    let key = without_leading_slash(key);
+    if key.is_empty() {
+        Err(CliFailure::new(
+            CliExit::Negative,
+            "Error! Missing KEY argument",
+        ))
+    } else {
+        Ok(key)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -4,7 +4,7 @@
 //!
 //! See Consul docs, "Commands: Watch".
 
-use http::Method;
+use http::{Method, StatusCode};
 use serde_json::Value;
 use weft_config::watch::{
     ChangeDetector, QUERY_TIMEOUT, WatchBackoff, WatchParameters, WatchPlan, WatchUpdate,
@@ -13,6 +13,7 @@ use weft_config::watch::{
 use super::child::{ChildCommand, ChildInput, ChildProcess, ForwardedSignals};
 use super::client::{AgentHttpClient, ClientArgs};
 use super::failure::{CliExit, CliFailure, CliResult};
+use super::kv_changes::KeyChangeFeed;
 use super::output::{self, OutputStyle, note};
 use super::service_names::locate;
 
@@ -21,7 +22,7 @@ use super::service_names::locate;
 #[command(
     after_help = "The command receives the data as JSON on standard input, and the index in CONSUL_INDEX.\n\
                   Without a command, the data is printed once, as JSON or with -o yaml as YAML.\n\n\
-                  Examples:\n  weft watch -type=service -service=web -passingonly=true\n  weft watch -type=key -key=app/limits ./reload-limits.sh"
+                  Examples:\n  weft watch -type=service -service=web -passingonly=true\n  weft watch -type=key -key=app/limits ./reload-limits.sh\n  weft watch -type=keyprefix -prefix=app/ -changes"
 )]
 pub struct WatchArgs {
     /// Type of data: key, keyprefix, services, nodes, service, checks or event
@@ -38,6 +39,9 @@ pub struct WatchArgs {
     /// Prefix of the keys, for type keyprefix
     #[arg(long)]
     prefix: Option<String>,
+    /// For type keyprefix, pass only the keys that were set or deleted since the previous run
+    #[arg(long)]
+    changes: bool,
     /// Name of the service, for types service and checks
     #[arg(long, value_name = "NAME")]
     service: Option<String>,
@@ -74,7 +78,14 @@ pub fn run(args: WatchArgs) -> CliResult {
         }
         let plan =
             WatchPlan::new(parameters).map_err(|error| CliFailure::usage(error.to_string()))?;
-        watch(client, &args, plan).await
+        let source = match (plan, args.changes) {
+            (WatchPlan::KeyPrefix(prefix), true) => {
+                WatchSource::KeyChanges(KeyChangeFeed::new(&prefix, 0))
+            }
+            (_, true) => return Err(CliFailure::usage("-changes requires -type=keyprefix")),
+            (plan, false) => WatchSource::Snapshots(ChangeDetector::new(plan)),
+        };
+        watch(client, &args, source).await
     })
 }
 
@@ -102,14 +113,21 @@ impl WatchArgs {
     }
 }
 
-async fn watch(client: AgentHttpClient, args: &WatchArgs, plan: WatchPlan) -> CliResult {
+/// The data that the handler receives.
+enum WatchSource {
+    /// The complete data after each change.
+    Snapshots(ChangeDetector),
+    /// The keys that were set or deleted. The position survives a failed request, so no change is lost.
+    KeyChanges(KeyChangeFeed),
+}
+
+async fn watch(client: AgentHttpClient, args: &WatchArgs, mut source: WatchSource) -> CliResult {
     let mut signals = ForwardedSignals::listen();
-    let mut follower = ChangeDetector::new(plan);
     let mut backoff = WatchBackoff::new(u64::from(std::process::id()));
     let mut has_succeeded = false;
     loop {
         let result = tokio::select! {
-            result = poll_watch(&client, &mut follower) => result,
+            result = poll(&client, &mut source) => result,
             _ = signals.stop_requested() => return Ok(()),
         };
         match result {
@@ -126,7 +144,9 @@ async fn watch(client: AgentHttpClient, args: &WatchArgs, plan: WatchPlan) -> Cl
             // wrong.
             Err((failure, can_retry)) if !has_succeeded && !can_retry => return Err(failure),
             Err((failure, _)) => {
-                follower.failed();
+                if let WatchSource::Snapshots(detector) = &mut source {
+                    detector.failed();
+                }
                 let pause = backoff.pause();
                 let _ = output::report_failure(&failure, client.format());
                 note!("Retrying in {:.1} s", pause.as_secs_f64());
@@ -140,7 +160,50 @@ async fn watch(client: AgentHttpClient, args: &WatchArgs, plan: WatchPlan) -> Cl
 }
 
 /// Sends one blocking query. On error, also returns `true` if the error is retryable.
-async fn poll_watch(
+async fn poll(
+    client: &AgentHttpClient,
+    source: &mut WatchSource,
+) -> Result<Option<WatchUpdate>, (CliFailure, bool)> {
+    let request = async {
+        match source {
+            WatchSource::Snapshots(detector) => poll_snapshot(client, detector).await,
+            WatchSource::KeyChanges(feed) => poll_key_changes(client, feed).await,
+        }
+    };
+    let timed_out = |_| {
+        Err((
+            CliFailure::new(CliExit::Timeout, "the request timed out"),
+            true,
+        ))
+    };
+    tokio::time::timeout(QUERY_TIMEOUT, request)
+        .await
+        .unwrap_or_else(timed_out)
+}
+
+async fn poll_key_changes(
+    client: &AgentHttpClient,
+    feed: &mut KeyChangeFeed,
+) -> Result<Option<WatchUpdate>, (CliFailure, bool)> {
+    let response = feed
+        .request(client, true)
+        .await
+        .map_err(|failure| (failure, false))?;
+    let can_retry =
+        response.status.is_server_error() || response.status == StatusCode::TOO_MANY_REQUESTS;
+    let (changes, mut json) = feed
+        .advance(response)
+        .map_err(|failure| (failure, can_retry))?;
+    if let Some(fields) = json.as_object_mut() {
+        fields.remove("Permissions");
+    }
+    Ok((!changes.is_empty()).then(|| WatchUpdate {
+        index: feed.index(),
+        json: json.to_string().into(),
+    }))
+}
+
+async fn poll_snapshot(
     client: &AgentHttpClient,
     follower: &mut ChangeDetector,
 ) -> Result<Option<WatchUpdate>, (CliFailure, bool)> {
@@ -151,19 +214,9 @@ async fn poll_watch(
         .map(|(name, value)| (*name, value.as_str()));
     let query: Vec<(&str, &str)> = query.collect();
     let request = client.send(Method::GET, &next_request.path, &query, bytes::Bytes::new());
-    let answer = match tokio::time::timeout(QUERY_TIMEOUT, request).await {
-        Ok(answer) => answer.map_err(|failure| (failure, false))?,
-        Err(_) => {
-            return Err((
-                CliFailure::new(CliExit::Timeout, "the request timed out"),
-                true,
-            ));
-        }
-    };
-    let index = answer.headers.get("X-Consul-Index");
-    let index = index.and_then(|value| value.to_str().ok()?.parse().ok());
+    let answer = request.await.map_err(|failure| (failure, false))?;
     follower
-        .process_response(answer.status, index, &answer.body)
+        .process_response(answer.status, answer.index(), &answer.body)
         .map_err(|error| {
             let failure = if answer.status.is_success() {
                 CliFailure::new(CliExit::Internal, error.to_string())

@@ -21,6 +21,7 @@ pub mod duration;
 pub mod duration_histogram;
 pub mod ids;
 pub mod json;
+pub mod key_ttl;
 pub mod locality;
 pub mod migration;
 mod observed_proxy;

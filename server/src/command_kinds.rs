@@ -12,6 +12,7 @@ pub(crate) fn is_leader_only(command: &Command) -> bool {
     use v1::acl_command::Op;
     match command {
         Command::SessionExpire(_)
+        | Command::KvExpire(_)
         | Command::TombstoneReap(_)
         | Command::ClusterVersion(_)
         | Command::LeaderStart(_)
@@ -39,14 +40,16 @@ pub(crate) fn frees_space(command: &Command) -> bool {
         Command::Deregister(_)
         | Command::SessionDestroy(_)
         | Command::SessionExpire(_)
+        | Command::KvExpire(_)
         | Command::RevokeNode(_)
         | Command::SessionRenew(_)
         | Command::RestoreAbort(_)
         | Command::TombstoneReap(_)
         | Command::LeaderStart(_) => true,
+        // Keys keep expiring, so their owners must be able to renew them.
         Command::Kv(kv) => matches!(
             kv.verb(),
-            KvVerb::Delete | KvVerb::DeleteCas | KvVerb::DeleteTree
+            KvVerb::Delete | KvVerb::DeleteCas | KvVerb::DeleteTree | KvVerb::Renew
         ),
         // Resuming must remain possible, because copying keys may fill the disk while a migration has paused requests.
         Command::Migration(migration) => matches!(

@@ -58,6 +58,8 @@ pub(crate) struct ServerMetrics {
     pub(crate) clock_wrong: Gauge,
     pub(crate) unfit_handovers: Counter,
     pub(crate) coordinates_refused: Counter,
+    pub(crate) expired_keys: Counter,
+    history_bytes: Family<TableLabel, Gauge>,
     pub(crate) subscribe: crate::subscribe::SubscribeMetrics,
     pub(crate) observation: ObservationMetrics,
     pub(crate) canary: CanaryMetrics,
@@ -147,6 +149,16 @@ impl ServerMetrics {
             "weft_catalog_rows",
             "Rows in the catalog",
             self.catalog_rows.clone(),
+        );
+        registry.register(
+            "weft_catalog_history_bytes",
+            "Size of the history of keys and of config entries; at the limit, the oldest versions are discarded",
+            self.history_bytes.clone(),
+        );
+        registry.register(
+            "weft_catalog_expired_keys",
+            "Leader: keys that were deleted because their TTL ended",
+            self.expired_keys.clone(),
         );
         registry.register(
             "weft_server_coordinates_refused",
@@ -250,6 +262,9 @@ impl ServerMetrics {
             ("service_instances", counts.instances),
             ("checks", counts.checks),
             ("kv_entries", counts.kv_entries),
+            ("kv_ttls", counts.kv_ttls),
+            ("kv_versions", counts.kv_versions),
+            ("config_versions", counts.config_versions),
             ("sessions", counts.sessions),
             ("config_entries", counts.config_entries),
             ("prepared_queries", counts.prepared_queries),
@@ -261,6 +276,14 @@ impl ServerMetrics {
         ];
         for (table, rows) in tables {
             self.table_rows(table, rows);
+        }
+        for (table, bytes) in [
+            ("kv_versions", counts.kv_history_bytes),
+            ("config_versions", counts.config_history_bytes),
+        ] {
+            self.history_bytes
+                .get_or_create(&TableLabel { table })
+                .set(i64::try_from(bytes).unwrap_or(i64::MAX));
         }
     }
 
@@ -279,6 +302,7 @@ pub(crate) fn command_name(stamped: &v1::Stamped) -> &'static str {
         Some(Command::Register(_)) => "register",
         Some(Command::Deregister(_)) => "deregister",
         Some(Command::Kv(_)) => "kv",
+        Some(Command::KvExpire(_)) => "kv_expire",
         Some(Command::SessionCreate(_)) => "session_create",
         Some(Command::SessionDestroy(_)) => "session_destroy",
         Some(Command::SessionRenew(_)) => "session_renew",

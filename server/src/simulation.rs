@@ -145,7 +145,7 @@ impl CatalogReplica {
     }
 }
 
-/// The leader tasks for node reconciliation and session expiry on a simulated server.
+/// The leader tasks for node reconciliation and the expiry of sessions and keys on a simulated server.
 pub struct ReplicaDuties {
     replica: CatalogReplica,
     quorum: QuorumHistory,
@@ -215,11 +215,13 @@ impl ReplicaDuties {
         }
         match sessions::next_step(self.timers_started_in, self.quorum) {
             SessionStep::Wait => {}
-            SessionStep::ExpireDue => commands.extend(
-                sessions::due_sessions(&state, reading.cluster, status.term)
-                    .into_iter()
-                    .map(Command::SessionExpire),
-            ),
+            SessionStep::ExpireDue => {
+                let due = sessions::due_sessions(&state, reading.cluster, status.term);
+                commands.extend(due.into_iter().map(Command::SessionExpire));
+                if state.needs_key_expiry(reading.cluster) {
+                    commands.push(Command::KvExpire(v1::KvExpire {}));
+                }
+            }
             SessionStep::RestartTimers => {
                 let start = v1::LeaderStart {
                     raft_id: status.id.to_string(),

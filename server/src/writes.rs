@@ -321,6 +321,7 @@ mod tests {
                 key: NEXT.fetch_add(1, Ordering::Relaxed).to_string().into(),
                 ..v1::KvEntry::default()
             }),
+            ..v1::KvCommand::default()
         })
     }
 
@@ -354,6 +355,7 @@ mod tests {
                     modify_index: u64::from(n.is_multiple_of(3)),
                     ..v1::KvEntry::default()
                 }),
+                ..v1::KvCommand::default()
             });
             let stamped = v1::Stamped {
                 command: Some(command),

@@ -24,8 +24,9 @@ use crate::endpoints::{
     peered_services, peering, prepared_query, session, snapshot, status, txn,
 };
 use crate::request::parameters::{
-    ACL_BINDING_RULES, ACL_ROLES, ACL_TOKEN, ACL_TOKENS, CACHED, CONSISTENCY, DISCOVERY, FILTERED,
-    INSTANCES, INTENTION_CHECK, INTENTION_EXACT, INTENTION_MATCH, NODE_SERVICES, NONE, READ, ROOTS,
+    ACL_BINDING_RULES, ACL_ROLES, ACL_TOKEN, ACL_TOKENS, CACHED, CONFIG_READ, CONSISTENCY,
+    DISCOVERY, FILTERED, INSTANCES, INTENTION_CHECK, INTENTION_EXACT, INTENTION_MATCH,
+    NODE_SERVICES, NONE, READ, ROOTS,
 };
 use crate::transport::client_certificate;
 
@@ -166,9 +167,12 @@ const MEMBERSHIP_WRITE: RequiredPermission = RequiredPermission::Named(&[
     (AclResource::Operator, AclAccess::Write),
     (AclResource::Acl, AclAccess::Write),
 ]);
+/// Permissions for reading keys. The history needs `key:write`, and shows the descriptions of tokens with `acl:read`.
 const KEYS_SEEN: RequiredPermission = RequiredPermission::Rows(&[
     (AclResource::Key, AclAccess::Read),
     (AclResource::Key, AclAccess::List),
+    (AclResource::Key, AclAccess::Write),
+    (AclResource::Acl, AclAccess::Read),
 ]);
 const ACL_READ: RequiredPermission = RequiredPermission::Fixed(AclResource::Acl, AclAccess::Read);
 const ACL_WRITE: RequiredPermission = RequiredPermission::Fixed(AclResource::Acl, AclAccess::Write);
@@ -181,6 +185,8 @@ const CONFIG_SEEN: RequiredPermission = RequiredPermission::Rows(&[
     (AclResource::Service, AclAccess::Read),
     (AclResource::Intention, AclAccess::Read),
     (AclResource::Mesh, AclAccess::Read),
+    (AclResource::Operator, AclAccess::Read),
+    (AclResource::Acl, AclAccess::Read),
 ]);
 const CONFIG_WRITE: RequiredPermission = RequiredPermission::Named(&[
     (AclResource::Service, AclAccess::Write),
@@ -188,6 +194,7 @@ const CONFIG_WRITE: RequiredPermission = RequiredPermission::Named(&[
     (AclResource::Node, AclAccess::Read),
     (AclResource::Intention, AclAccess::Write),
     (AclResource::Mesh, AclAccess::Write),
+    (AclResource::Operator, AclAccess::Write),
 ]);
 const CONFIG_TXN: RequiredPermission = RequiredPermission::Named(&[
     (AclResource::Service, AclAccess::Write),
@@ -197,6 +204,8 @@ const CONFIG_TXN: RequiredPermission = RequiredPermission::Named(&[
     (AclResource::Intention, AclAccess::Read),
     (AclResource::Mesh, AclAccess::Write),
     (AclResource::Mesh, AclAccess::Read),
+    (AclResource::Operator, AclAccess::Write),
+    (AclResource::Operator, AclAccess::Read),
 ]);
 const CANARY_START: RequiredPermission = RequiredPermission::Named(&[
     (AclResource::Service, AclAccess::Write),
@@ -230,12 +239,13 @@ const TXN: RequiredPermission = RequiredPermission::Named(&[
 pub(super) static TABLE: &[RoutedHandler] = &[
     // Keys
     route(GET, "/v1/kv/", KEYS_SEEN,
-        &["index", "wait", "stale", "consistent", "leader", "max_stale", "recurse", "keys", "separator", "seperator", "raw", "since"],
-        to!(kv::get), "Reads a key, the keys under a prefix, or their names. With `recurse`, `since` omits keys up to that `ModifyIndex`, and `X-Weft-Index-Sum` has the sum of all, which reveals deletions.", "api-docs/kv#read-key"),
-    route(PUT, "/v1/kv/", RequiredPermission::PathName(AclResource::Key, AclAccess::Write), &["flags", "cas", "acquire", "release"],
-        to!(kv::put), "Writes a key, optionally only if it has not changed, or with a lock.", "api-docs/kv#create-update-key"),
-    route(DELETE, "/v1/kv/", RequiredPermission::Named(&[(AclResource::Key, AclAccess::Write), (AclResource::KeyPrefix, AclAccess::Write)]), &["recurse", "cas"],
-        to!(kv::delete), "Deletes a key or every key under a prefix.", "api-docs/kv#delete-key"),
+        &["index", "wait", "stale", "consistent", "leader", "max_stale", "recurse", "keys", "separator", "seperator", "raw", "since",
+            "deletions", "permissions", "per_page", "next_token", "count", "history", "version"],
+        to!(kv::get), "Reads a key, its history, the keys under a prefix, their names, their number, or their changes since an index.", "api-docs/kv#read-key"),
+    route(PUT, "/v1/kv/", RequiredPermission::PathName(AclResource::Key, AclAccess::Write), &["flags", "cas", "acquire", "release", "ttl", "renew", "persist"],
+        to!(kv::put), "Writes a key, optionally only if it has not changed, with a lock or with a TTL. `renew` restarts the TTL, and `persist` removes it.", "api-docs/kv#create-update-key"),
+    route(DELETE, "/v1/kv/", RequiredPermission::Named(&[(AclResource::Key, AclAccess::Write), (AclResource::KeyPrefix, AclAccess::Write)]), &["recurse", "cas", "purge"],
+        to!(kv::delete), "Deletes a key or every key under a prefix. `purge` also erases the history.", "api-docs/kv#delete-key"),
     // Sessions
     route(PUT, "/v1/session/create", SESSION_WRITE, NONE, to!(session::create),
         "Creates a session, which can hold locks.", "api-docs/session#create-session"),
@@ -382,8 +392,8 @@ pub(super) static TABLE: &[RoutedHandler] = &[
         "Writes a config entry, optionally only if it has not changed. `dry-run` writes nothing and shows what would change.", "api-docs/config#apply-configuration"),
     route(PUT, "/v1/txn/config", CONFIG_TXN, &["own-changes", "dry-run", "wait-for-proxies"], to!(config_txn::put),
         "Writes and deletes config entries, all or none. `dry-run` requires only read permissions. `own-changes` also waits for the entries that the token changed in the last hour.", "weft"),
-    route(GET, "/v1/config/", CONFIG_SEEN, FILTERED, to!(config_entry::get),
-        "Shows a config entry, or lists those of a kind.", "api-docs/config#get-configuration"),
+    route(GET, "/v1/config/", CONFIG_SEEN, CONFIG_READ, to!(config_entry::get),
+        "Shows a config entry or its history, or lists the entries of a kind. `undo` returns the operations that revert a change.", "api-docs/config#get-configuration"),
     route(DELETE, "/v1/config/", CONFIG_WRITE, &["cas", "dry-run", "wait-for-proxies"], to!(config_entry::delete),
         "Deletes a config entry, optionally only if it has not changed. `dry-run` deletes nothing and shows what would change.", "api-docs/config#delete-configuration"),
     // Canaries

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use weft_proto::v1::{self, ConfigEntryVerb};
 
+use super::key_history;
 use crate::config_entry::acme::ACME_CERTIFICATES_MAX;
 use crate::config_entry::chain::ProposedConfig;
 use crate::config_entry::{
@@ -24,7 +25,9 @@ pub(crate) fn command(
     change: &mut StateChange<'_>,
     command: &v1::ConfigEntryCommand,
 ) -> CatalogCommandResult {
-    apply(change, command, true)
+    let result = apply(change, command, true);
+    key_history::apply_changed_policies(change.state);
+    result
 }
 
 /// Applies a batch of changes atomically. The batch is first applied to a copy of the state, and each entry is
@@ -41,6 +44,7 @@ pub(crate) fn batch(
         index: change.index,
         stale_nodes: None,
         is_rebuild: false,
+        author: None,
     };
     for command in &batch.changes {
         if apply(&mut trial, command, false)? == applied(false) {
@@ -65,11 +69,15 @@ pub(crate) fn batch(
             steps: Cell::new(steps),
         };
         view.check()?;
+        if let Some(entry) = view.entry {
+            key_history::check(&copy, entry)?;
+        }
         steps = view.steps.get();
     }
     for command in &batch.changes {
         apply(change, command, false)?;
     }
+    key_history::apply_changed_policies(change.state);
     Ok(applied(true))
 }
 
@@ -185,6 +193,7 @@ fn set(
     };
     if checks_others {
         view.check()?;
+        key_history::check(change.state, &entry)?;
     }
     change.put_config(Arc::unwrap_or_clone(entry));
     Ok(applied(true))

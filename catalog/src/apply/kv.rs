@@ -1,4 +1,4 @@
-//! Applies key/value commands: set, compare-and-set, lock, unlock and delete.
+//! Applies key/value commands: set, compare-and-set, lock, unlock, renew and delete.
 //!
 //! Deletions leave tombstones so that query indexes never decrease. The HTTP API validates the key format and the 512
 //! KiB size limit before proposing a command.
@@ -6,14 +6,16 @@
 //! See the Consul HTTP API, "KV Store".
 
 use std::ops::Bound;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use weft_proto::ids::UnixMillis;
 use weft_proto::v1::{self, KvCommand, KvEntry, KvVerb};
 
 use crate::keys;
-use crate::refusal::{CatalogCommandResult, applied, internal, invalid};
+use crate::refusal::{CatalogCommandResult, applied, conflict, internal, invalid, not_found};
 use crate::rows::StateChange;
+use crate::state::key_journal::ChangedKeys;
 
 /// Hard limit on the size of a value (8 MiB). Enforced when a command is applied, regardless of the HTTP API's limit.
 pub const KV_VALUE_BYTES_MAX: usize = 8 << 20;
@@ -32,10 +34,12 @@ pub(crate) fn command(
     check_bounds(entry)?;
     let verdict = match command.verb() {
         KvVerb::Set => {
-            set(change, entry);
+            set(change, entry, command.ttl_millis)?;
             true
         }
-        KvVerb::Cas => cas(change, entry),
+        KvVerb::Cas => cas(change, entry, command.ttl_millis)?,
+        KvVerb::Renew => renew(change, entry, command.ttl_millis)?,
+        KvVerb::Persist => persist(change, entry)?,
         KvVerb::Lock => lock(change, now, entry)? == KvLockOutcome::Acquired,
         KvVerb::Unlock => unlock(change, entry)?,
         KvVerb::Delete => {
@@ -57,7 +61,23 @@ pub(crate) fn command(
             ));
         }
     };
+    if verdict {
+        purge_history(change, command);
+    }
     Ok(applied(verdict))
+}
+
+/// Erases the history of the keys that `command` has deleted, if the command requests that.
+pub(crate) fn purge_history(change: &mut StateChange<'_>, command: &KvCommand) {
+    let Some(entry) = command.entry.as_ref().filter(|_| command.purge) else {
+        return;
+    };
+    let versions = &mut Arc::make_mut(&mut change.state.history).keys;
+    match command.verb() {
+        KvVerb::Delete | KvVerb::DeleteCas => versions.trim(&entry.key, 0),
+        KvVerb::DeleteTree => versions.purge_prefix(&entry.key),
+        _ => {}
+    }
 }
 
 pub(crate) fn check_bounds(entry: &KvEntry) -> Result<(), v1::Refusal> {
@@ -82,26 +102,96 @@ pub(crate) fn check_bounds(entry: &KvEntry) -> Result<(), v1::Refusal> {
     Ok(())
 }
 
-/// Writes the value and flags. Locks are advisory, so the write succeeds on a locked key and the lock remains held.
-pub(crate) fn set(change: &mut StateChange<'_>, wanted: &KvEntry) {
+/// Writes the value, the flags and the TTL. A TTL of 0 removes the key's TTL. Locks are advisory, so the write succeeds
+/// on a locked key and the lock remains held.
+pub(crate) fn set(
+    change: &mut StateChange<'_>,
+    wanted: &KvEntry,
+    ttl_millis: u64,
+) -> Result<(), v1::Refusal> {
     let before = change.state.kv.get(&wanted.key[..]);
     let session = before
         .map(|before| before.session.clone())
         .unwrap_or_default();
+    // The expiry would end the lock without a lock-delay, while the holder still relies on it.
+    if ttl_millis > 0 && !session.is_empty() {
+        return Err(conflict(
+            "kv.ttl.locked",
+            "a locked key cannot have a TTL: release the lock, or use a session with the behavior delete",
+        ));
+    }
     let lock_index = before.map_or(0, |before| before.lock_index);
-    write(change, wanted, session, lock_index);
+    write(change, wanted, session, lock_index, ttl_millis);
+    Ok(())
 }
 
-/// Writes the entry. If the entry is unchanged, this is a no-op that neither advances its index nor wakes watchers.
-fn write(change: &mut StateChange<'_>, wanted: &KvEntry, session: String, lock_index: u64) {
-    let before = change.state.kv.get(&wanted.key[..]);
-    let same = before.is_some_and(|before| {
-        before.flags == wanted.flags
-            && before.session == session
-            && before.lock_index == lock_index
-            && before.value == wanted.value
-    });
-    if same {
+/// Restarts the key's TTL, and replaces the TTL unless `ttl_millis` is 0. Returns `false` if the key's modify index is
+/// not the expected index.
+pub(crate) fn renew(
+    change: &mut StateChange<'_>,
+    wanted: &KvEntry,
+    ttl_millis: u64,
+) -> Result<bool, v1::Refusal> {
+    let Some(stored) = expected_entry(change, wanted)? else {
+        return Ok(false);
+    };
+    let ttl_millis = match ttl_millis {
+        0 => change.state.key_expiries.ttl_millis(&stored.key),
+        given => given,
+    };
+    if ttl_millis == 0 {
+        let key = String::from_utf8_lossy(&stored.key);
+        return Err(conflict(
+            "kv.ttl.missing",
+            format!("key {key:?} has no TTL to renew: specify a TTL"),
+        ));
+    }
+    set(change, &stored, ttl_millis).map(|()| true)
+}
+
+/// Removes the key's TTL. Returns `false` if the key's modify index is not the expected index.
+pub(crate) fn persist(change: &mut StateChange<'_>, wanted: &KvEntry) -> Result<bool, v1::Refusal> {
+    match expected_entry(change, wanted)? {
+        Some(stored) => set(change, &stored, 0).map(|()| true),
+        None => Ok(false),
+    }
+}
+
+/// Returns the stored entry, or `None` if `wanted.modify_index` is neither 0 nor the entry's modify index.
+fn expected_entry(
+    change: &StateChange<'_>,
+    wanted: &KvEntry,
+) -> Result<Option<Arc<KvEntry>>, v1::Refusal> {
+    let stored = change.state.kv.get(&wanted.key[..]).ok_or_else(|| {
+        let key = String::from_utf8_lossy(&wanted.key);
+        not_found(
+            "kv.key.unknown",
+            format!("key {key:?} does not exist, or has expired"),
+        )
+    })?;
+    let is_expected = [0, stored.modify_index].contains(&wanted.modify_index);
+    Ok(is_expected.then(|| stored.clone()))
+}
+
+/// Writes the entry and restarts its TTL. If the entry and the length of its TTL are unchanged, this neither advances
+/// its index nor wakes watchers.
+fn write(
+    change: &mut StateChange<'_>,
+    wanted: &KvEntry,
+    session: String,
+    lock_index: u64,
+    ttl_millis: u64,
+) {
+    let before = change.state.kv.get(&wanted.key[..]).cloned();
+    let before = before.as_deref();
+    if let Some(before) = before
+        && before.flags == wanted.flags
+        && before.session == session
+        && before.lock_index == lock_index
+        && before.value == wanted.value
+        && change.state.key_expiries.ttl_millis(&before.key) == ttl_millis
+    {
+        change.set_key_ttl(&before.key, ttl_millis);
         return;
     }
     let create_index = before.map_or(change.index, |before| before.create_index);
@@ -112,7 +202,7 @@ fn write(change: &mut StateChange<'_>, wanted: &KvEntry, session: String, lock_i
         |before| before.key.clone(),
     );
     let modify_index = change.index;
-    change.put_kv(KvEntry {
+    let entry = KvEntry {
         key,
         value,
         flags: wanted.flags,
@@ -120,22 +210,28 @@ fn write(change: &mut StateChange<'_>, wanted: &KvEntry, session: String, lock_i
         lock_index,
         create_index,
         modify_index,
-    });
+    };
+    change.record_key_version(before, Some((&entry, ttl_millis)));
+    change.set_key_ttl(&entry.key, ttl_millis);
+    change.put_kv(entry);
 }
 
 /// Writes the entry if the key's modify index equals `wanted.modify_index`. An index of 0 requires that the key does
 /// not exist.
-pub(crate) fn cas(change: &mut StateChange<'_>, wanted: &KvEntry) -> bool {
+pub(crate) fn cas(
+    change: &mut StateChange<'_>,
+    wanted: &KvEntry,
+    ttl_millis: u64,
+) -> Result<bool, v1::Refusal> {
     let current = change
         .state
         .kv
         .get(&wanted.key[..])
         .map_or(0, |before| before.modify_index);
     if current != wanted.modify_index {
-        return false;
+        return Ok(false);
     }
-    set(change, wanted);
-    true
+    set(change, wanted, ttl_millis).map(|()| true)
 }
 
 /// Result of an attempt to lock a key.
@@ -182,7 +278,7 @@ pub(crate) fn lock(
         }
     };
     change.state.lock_delays.remove(&wanted.key[..]);
-    write(change, wanted, holder, lock_index);
+    write(change, wanted, holder, lock_index, 0);
     Ok(KvLockOutcome::Acquired)
 }
 
@@ -197,16 +293,16 @@ pub(crate) fn unlock(change: &mut StateChange<'_>, wanted: &KvEntry) -> Result<b
         return Ok(false);
     }
     let lock_index = before.lock_index;
-    write(change, wanted, String::new(), lock_index);
+    write(change, wanted, String::new(), lock_index, 0);
     Ok(true)
 }
 
 pub(crate) fn delete(change: &mut StateChange<'_>, key: &Bytes) {
     if change.drop_kv(key) {
-        change
-            .state
-            .key_tombstones
-            .insert(Bytes::copy_from_slice(key), change.index);
+        let key = Bytes::copy_from_slice(key);
+        let state = &mut *change.state;
+        state.key_tombstones.insert(key.clone(), change.index);
+        state.key_journal.push(change.index, ChangedKeys::Key(key));
     }
 }
 
@@ -238,10 +334,12 @@ pub(crate) fn delete_tree(change: &mut StateChange<'_>, prefix: &Bytes) {
     for key in &keys {
         change.drop_kv(key);
     }
-    change
-        .state
-        .tree_tombstones
-        .insert(Bytes::copy_from_slice(prefix), change.index);
+    let prefix = Bytes::copy_from_slice(prefix);
+    let state = &mut *change.state;
+    state.tree_tombstones.insert(prefix.clone(), change.index);
+    state
+        .key_journal
+        .push(change.index, ChangedKeys::Tree(prefix));
 }
 
 /// Releases the lock on a key after its session was invalidated. This advances the key's modify index.

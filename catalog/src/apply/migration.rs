@@ -272,6 +272,7 @@ mod tests {
         let command = Command::Kv(v1::KvCommand {
             verb: verb.into(),
             entry: Some(entry),
+            ..v1::KvCommand::default()
         });
         catalog.apply_next(at_millis, command).result == Some(outcome::Result::Applied(true))
     }

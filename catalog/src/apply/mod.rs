@@ -11,6 +11,8 @@ pub(crate) mod coordinate;
 pub(crate) mod deregister;
 pub(crate) mod intention;
 pub(crate) mod join_token;
+pub(crate) mod key_expiry;
+mod key_history;
 pub(crate) mod kv;
 pub(crate) mod machine;
 pub(crate) mod mesh_ca;
@@ -184,6 +186,7 @@ impl Catalog {
         scalars.index = index;
         let passed = stamped.at_millis.saturating_sub(scalars.cluster_time);
         scalars.cluster_time += passed;
+        key_expiry::discount_leaderless_time(&mut self.state, command, stamped.term, passed);
         self.rows.clear();
         let outcome = self.execute(log_index, stamped, command, passed);
         self.record_hash();
@@ -293,6 +296,7 @@ impl Catalog {
             index,
             stale_nodes: None,
             is_rebuild: false,
+            author: Some(&stamped.accessor),
         };
         match command {
             Command::Register(command) => register::register(&mut change, command)
@@ -300,6 +304,7 @@ impl Catalog {
             Command::Machine(command) => machine::command(&mut change, now, command),
             Command::Deregister(command) => deregister::deregister(&mut change, now, command),
             Command::Kv(command) => kv::command(&mut change, now, command),
+            Command::KvExpire(_) => Ok(key_expiry::expire(&mut change, now)),
             Command::SessionCreate(command) => session::create(&mut change, now, command),
             Command::SessionDestroy(command) => session::destroy(&mut change, now, command),
             Command::SessionRenew(command) => session::renew(&mut change, now, command),

@@ -150,6 +150,7 @@ fn import_services(
         index: change.index,
         stale_nodes: None,
         is_rebuild: false,
+        author: None,
     };
     for name in &import.removed {
         remove_service(&mut imported, now, &keys::name(name));

@@ -31,6 +31,7 @@ impl Catalog {
         scalars.tables = TableIndexes::all_at(index);
         state.raise_acl_indexes(index);
         state.raise_peering_indexes(index);
+        state.restart_key_ttls();
         state.staging = None;
         state.key_tombstones.clear();
         state.tree_tombstones.clear();
@@ -58,6 +59,7 @@ mod tests {
         let command = v1::KvCommand {
             entry: Some(entry),
             verb: v1::KvVerb::Set.into(),
+            ..v1::KvCommand::default()
         };
         catalog.apply_accepted(Command::Kv(command));
     }

@@ -227,8 +227,8 @@ fn verify(staging: &StagedRestore) -> Result<(), v1::Refusal> {
     ))
 }
 
-/// Replaces the current state with `restored`. Indexes continue above the indexes of both states, and session TTLs are
-/// reset.
+/// Replaces the current state with `restored`. Indexes continue above the indexes of both states, and the TTLs of
+/// sessions and keys are reset.
 ///
 /// The current server keys, join tokens, peerings and versions are preserved. The current mesh CA is also preserved,
 /// unless `takes_ca` is set. If the snapshot contains ACL tokens and policies, they replace the current ACL data;
@@ -302,6 +302,7 @@ fn install(
     restored.removed_services.clear();
     restored.mesh_scopes.clear();
     restored.lock_delays.clear();
+    restored.restart_key_ttls();
     let now = UnixMillis(restored.scalars.cluster_time);
     let term = restored.scalars.leader_term;
     *change.state = restored;

@@ -43,6 +43,7 @@ pub(crate) fn transact(
         index: change.index,
         stale_nodes: None,
         is_rebuild: false,
+        author: change.author,
     };
     let outcome = inner.in_batch(|inner| reads::run(&command.ops, |op| step(inner, now, op)));
     if outcome.errors.is_empty() {
@@ -75,10 +76,20 @@ fn write_key(change: &mut StateChange<'_>, now: UnixMillis, op: &v1::KvCommand) 
     kv::check_bounds(entry).map_err(|refusal| refusal.message)?;
     let key = String::from_utf8_lossy(&entry.key);
     match op.verb() {
-        KvVerb::Set => kv::set(change, entry),
+        KvVerb::Set => kv::set(change, entry, op.ttl_millis).map_err(|refusal| refusal.message)?,
         KvVerb::Cas => {
-            if !kv::cas(change, entry) {
+            if !kv::cas(change, entry, op.ttl_millis).map_err(|refusal| refusal.message)? {
                 return Err(format!("failed to set key {key:?}, index is stale"));
+            }
+        }
+        KvVerb::Renew => {
+            if !kv::renew(change, entry, op.ttl_millis).map_err(|refusal| refusal.message)? {
+                return Err(format!("failed to renew key {key:?}, index is stale"));
+            }
+        }
+        KvVerb::Persist => {
+            if !kv::persist(change, entry).map_err(|refusal| refusal.message)? {
+                return Err(format!("failed to persist key {key:?}, index is stale"));
             }
         }
         KvVerb::Lock => match kv::lock(change, now, entry).map_err(|refusal| refusal.message)? {
@@ -106,13 +117,14 @@ fn write_key(change: &mut StateChange<'_>, now: UnixMillis, op: &v1::KvCommand) 
         }
         other => return Err(format!("unknown KV verb {:?}", other.as_str_name())),
     }
+    kv::purge_history(change, op);
     let wrote = matches!(
         op.verb(),
-        KvVerb::Set | KvVerb::Cas | KvVerb::Lock | KvVerb::Unlock
+        KvVerb::Set | KvVerb::Cas | KvVerb::Lock | KvVerb::Unlock | KvVerb::Renew | KvVerb::Persist
     );
     let row = change.state.kv.get(&entry.key[..]).filter(|_| wrote);
     Ok(row
-        .map(|row| reads::key_result(row, false))
+        .map(|row| reads::key_result(change.state, row, false))
         .into_iter()
         .collect())
 }

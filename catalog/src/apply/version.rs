@@ -17,6 +17,7 @@ use crate::config_entry::namespaces::STORED_NAMESPACE;
 use crate::machine::MACHINES_MIN_VERSION;
 use crate::refusal::conflict;
 use crate::revocation::CREDENTIALS_MIN_VERSION;
+use crate::state::history::KEY_FEATURES_MIN_VERSION;
 
 /// Hint appended to every error that is caused by a cluster version that is too low.
 pub const FINALIZE_HINT: &str = "upgrade all servers, then run `weft operator upgrade finalize`";
@@ -178,6 +179,23 @@ fn has_fields_of_version_7(command: &Command) -> bool {
     }
 }
 
+/// Returns `true` if the command involves the TTL or the history of a key.
+fn uses_key_features(command: &Command) -> bool {
+    let is_policy = |command: &v1::ConfigEntryCommand| {
+        let entry = command.entry.as_ref();
+        entry.is_some_and(|entry| entry.kind == Kind::KeyHistory.as_str())
+    };
+    match command {
+        Command::Kv(command) => command.uses_ttl() || command.purge,
+        Command::Txn(txn) => txn
+            .key_commands()
+            .any(|command| command.uses_ttl() || command.purge),
+        Command::ConfigEntry(command) => is_policy(command),
+        Command::ConfigEntries(batch) => batch.changes.iter().any(is_policy),
+        _ => false,
+    }
+}
+
 /// Returns the minimum cluster version in which `command` may be proposed. The match deliberately has no wildcard arm,
 /// so that a new command does not compile until it is assigned a version.
 #[must_use]
@@ -185,6 +203,8 @@ pub fn required_cluster_version(command: &Command) -> u32 {
     match command {
         Command::LeaderStart(start) if only_advances_time(start) => 2,
         _ if has_fields_of_version_7(command) => CREDENTIALS_MIN_VERSION,
+        Command::KvExpire(_) => KEY_FEATURES_MIN_VERSION,
+        _ if uses_key_features(command) => KEY_FEATURES_MIN_VERSION,
         _ if uses_namespaces(command) => 6,
         Command::ConfigEntry(command) if sets_client_networks(command) => 6,
         Command::ConfigEntries(batch) if batch.changes.iter().any(sets_client_networks) => 6,

@@ -6,7 +6,7 @@ use weft_proto::json::JsonWriter;
 use super::form::{ConfigField, EntryReadContext, FieldPath, FieldSchema};
 use super::{
     ConfigEntryError, Kind, acme, api_gateway, canary, gateway, gateway_certificate, intentions,
-    mesh, resolver, routing, service,
+    key_history, mesh, resolver, routing, service,
 };
 
 /// The typed content of an entry; one variant per [`Kind`].
@@ -30,6 +30,7 @@ pub enum ConfigEntryBody {
     FileSystemCertificate(gateway_certificate::GatewayCertificate),
     Canary(Box<canary::CanaryEntry>),
     AcmeCertificate(Box<acme::AcmeCertificate>),
+    KeyHistory(key_history::KeyHistoryPolicy),
 }
 
 /// Matches every variant of [`ConfigEntryBody`] and evaluates the given expression on the inner struct.
@@ -54,6 +55,7 @@ macro_rules! each {
             ConfigEntryBody::FileSystemCertificate($inner) => $run,
             ConfigEntryBody::Canary($inner) => $run,
             ConfigEntryBody::AcmeCertificate($inner) => $run,
+            ConfigEntryBody::KeyHistory($inner) => $run,
         }
     };
 }
@@ -81,6 +83,7 @@ pub const fn fields(kind: Kind) -> &'static [FieldSchema] {
         }
         Kind::Canary => canary::CanaryEntry::MEMBERS,
         Kind::AcmeCertificate => acme::AcmeCertificate::MEMBERS,
+        Kind::KeyHistory => key_history::KeyHistoryPolicy::MEMBERS,
     }
 }
 
@@ -128,6 +131,7 @@ impl ConfigEntryBody {
             Kind::FileSystemCertificate => {
                 Self::FileSystemCertificate(ConfigField::read(value, path, reading)?)
             }
+            Kind::KeyHistory => Self::KeyHistory(ConfigField::read(value, path, reading)?),
             Kind::Canary => Self::Canary(Box::new(ConfigField::read(value, path, reading)?)),
             Kind::AcmeCertificate => {
                 Self::AcmeCertificate(Box::new(ConfigField::read(value, path, reading)?))
@@ -148,6 +152,7 @@ impl ConfigEntryBody {
             Self::HttpRoute(body) => body.normalise(),
             Self::TcpRoute(body) => body.normalise(),
             Self::AcmeCertificate(body) => body.normalise(),
+            Self::KeyHistory(body) => body.normalise(),
             Self::ProxyDefaults(_)
             | Self::Splitter(_)
             | Self::Resolver(_)
@@ -179,6 +184,7 @@ impl ConfigEntryBody {
             Self::FileSystemCertificate(body) => body.validate_files(),
             Self::Canary(body) => body.validate(),
             Self::AcmeCertificate(body) => body.validate(),
+            Self::KeyHistory(body) => body.validate(),
         }
     }
 

@@ -93,6 +93,8 @@ kinds! {
     Canary = "canary",
     /// A certificate that the servers obtain from a CA using ACME.
     AcmeCertificate = "acme-certificate",
+    /// Keeps earlier versions of the keys under a prefix.
+    KeyHistory = "kv-history",
 }
 
 /// Kinds that only Consul Enterprise has.
@@ -127,12 +129,16 @@ impl Kind {
     /// datacenter.
     ///
     /// The remaining kinds are local to a datacenter: exports refer to its instances, private keys are encrypted for
-    /// its servers, and canaries use its traffic.
+    /// its servers, canaries use its traffic, and each datacenter has its own keys.
     #[must_use]
     pub const fn is_shared(self) -> bool {
         !matches!(
             self,
-            Self::ExportedServices | Self::InlineCertificate | Self::AcmeCertificate | Self::Canary
+            Self::ExportedServices
+                | Self::InlineCertificate
+                | Self::AcmeCertificate
+                | Self::Canary
+                | Self::KeyHistory
         )
     }
 
@@ -155,6 +161,7 @@ impl Kind {
             | Self::ServiceResolver
             | Self::Canary => AclResource::Service,
             Self::ServiceIntentions => AclResource::Intention,
+            Self::KeyHistory => AclResource::Operator,
             Self::ProxyDefaults
             | Self::Mesh
             | Self::JwtProvider

@@ -20,6 +20,7 @@ pub mod gateway_certificate;
 pub mod grpc_status;
 pub mod header_rules;
 pub mod intentions;
+pub mod key_history;
 mod kind;
 pub mod mesh;
 pub(crate) mod namespaces;

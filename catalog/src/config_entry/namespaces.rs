@@ -28,7 +28,11 @@ impl Kind {
     pub const fn has_namespaces(self) -> bool {
         !matches!(
             self,
-            Self::ProxyDefaults | Self::Mesh | Self::JwtProvider | Self::ExportedServices
+            Self::ProxyDefaults
+                | Self::Mesh
+                | Self::JwtProvider
+                | Self::ExportedServices
+                | Self::KeyHistory
         )
     }
 
@@ -69,7 +73,8 @@ impl Kind {
             | Self::JwtProvider
             | Self::InlineCertificate
             | Self::FileSystemCertificate
-            | Self::AcmeCertificate => &[],
+            | Self::AcmeCertificate
+            | Self::KeyHistory => &[],
         }
     }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use weft_proto::ids::UnixMillis;
-use weft_proto::v1::KvEntry;
+use weft_proto::v1::{KeyExpiry, KvEntry};
 
 use crate::digest::HashedTable;
 use crate::read::{IndexedResult, StateReader};
@@ -26,6 +26,13 @@ impl<'a> StateReader<'a> {
         let row = self.state.kv.get(key);
         let index = row.map_or_else(|| self.deleted_key(key), |row| row.modify_index);
         self.answer(index, row)
+    }
+
+    /// Returns the TTL of a key, with the earliest cluster time at which the key can expire. A renewal moves that time
+    /// without waking blocking queries.
+    #[must_use]
+    pub fn kv_expiry(&self, key: &[u8]) -> Option<KeyExpiry> {
+        self.state.key_expiries.get(key)
     }
 
     /// Returns the cluster time at which a key's lock-delay ends, which may be in the past. Returns `None` if the key
@@ -90,7 +97,7 @@ impl<'a> StateReader<'a> {
             .max(self.state.missing_row_index())
     }
 
-    fn deleted_tree_above(&self, key: &[u8]) -> u64 {
+    pub(super) fn deleted_tree_above(&self, key: &[u8]) -> u64 {
         let trees = &self.state.tree_tombstones;
         if trees.is_empty() {
             return 0;
@@ -102,7 +109,7 @@ impl<'a> StateReader<'a> {
     }
 }
 
-fn rows_with_prefix<'a, V>(
+pub(super) fn rows_with_prefix<'a, V>(
     table: &'a HashedTable<Bytes, V>,
     prefix: &[u8],
 ) -> impl Iterator<Item = (&'a Bytes, &'a V)> {
@@ -111,14 +118,15 @@ fn rows_with_prefix<'a, V>(
 }
 
 fn truncate_at_separator(key: &Bytes, from: usize, separator: &[u8]) -> Bytes {
+    folder_length(key, from, separator).map_or_else(|| key.clone(), |length| key.slice(..length))
+}
+
+/// Returns the length of `key` up to and including the first `separator` at or after the offset `from`.
+pub(super) fn folder_length(key: &[u8], from: usize, separator: &[u8]) -> Option<usize> {
     if separator.is_empty() {
-        return key.clone();
+        return None;
     }
-    let found = key[from..]
-        .windows(separator.len())
-        .position(|window| window == separator);
-    found.map_or_else(
-        || key.clone(),
-        |at| key.slice(..from + at + separator.len()),
-    )
+    let mut windows = key.get(from..)?.windows(separator.len());
+    let at = windows.position(|window| window == separator)?;
+    Some(from + at + separator.len())
 }

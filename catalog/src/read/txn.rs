@@ -113,25 +113,27 @@ fn read_key(reader: &StateReader<'_>, op: &v1::KvCommand) -> Option<TxnOpResult>
         ))
     };
     Some(match op.verb() {
-        KvVerb::Get => get().map_or_else(missing, |row| Ok(vec![key_result(row, true)])),
-        KvVerb::GetOrEmpty => {
-            Ok(vec![get().map_or_else(
-                || empty_result(wanted),
-                |row| key_result(row, true),
-            )])
+        KvVerb::Get => {
+            get().map_or_else(missing, |row| Ok(vec![key_result(reader.state, row, true)]))
         }
+        KvVerb::GetOrEmpty => Ok(vec![get().map_or_else(
+            || empty_result(wanted),
+            |row| key_result(reader.state, row, true),
+        )]),
         KvVerb::GetTree => Ok(reader
             .kv_list(&wanted.key)
             .rows
             .into_iter()
-            .map(|row| key_result(row, true))
+            .map(|row| key_result(reader.state, row, true))
             .collect()),
-        KvVerb::CheckIndex => {
-            get().map_or_else(|| unchecked("index"), |row| check_index(wanted, row))
-        }
-        KvVerb::CheckSession => {
-            get().map_or_else(|| unchecked("session"), |row| check_session(wanted, row))
-        }
+        KvVerb::CheckIndex => get().map_or_else(
+            || unchecked("index"),
+            |row| check_index(reader.state, wanted, row),
+        ),
+        KvVerb::CheckSession => get().map_or_else(
+            || unchecked("session"),
+            |row| check_session(reader.state, wanted, row),
+        ),
         KvVerb::CheckNotExists => match get() {
             Some(_) => Err(format!("key {:?} exists", key_text(wanted))),
             None => Ok(Vec::new()),
@@ -140,9 +142,9 @@ fn read_key(reader: &StateReader<'_>, op: &v1::KvCommand) -> Option<TxnOpResult>
     })
 }
 
-fn check_index(wanted: &KvEntry, row: &Arc<KvEntry>) -> TxnOpResult {
+fn check_index(state: &CatalogState, wanted: &KvEntry, row: &Arc<KvEntry>) -> TxnOpResult {
     if row.modify_index == wanted.modify_index {
-        return Ok(vec![key_result(row, false)]);
+        return Ok(vec![key_result(state, row, false)]);
     }
     Err(format!(
         "failed index check for key {:?}, current modify index {} != {}",
@@ -152,9 +154,9 @@ fn check_index(wanted: &KvEntry, row: &Arc<KvEntry>) -> TxnOpResult {
     ))
 }
 
-fn check_session(wanted: &KvEntry, row: &Arc<KvEntry>) -> TxnOpResult {
+fn check_session(state: &CatalogState, wanted: &KvEntry, row: &Arc<KvEntry>) -> TxnOpResult {
     if row.session.eq_ignore_ascii_case(&wanted.session) {
-        return Ok(vec![key_result(row, false)]);
+        return Ok(vec![key_result(state, row, false)]);
     }
     Err(format!(
         "failed session check for key {:?}, current session {:?} != {:?}",
@@ -243,12 +245,19 @@ pub(crate) fn find_check<'a>(
         .get(&NamePairRef(&keys::fold(&wanted.node), &keys::fold(id)))
 }
 
-pub(crate) fn key_result(row: &Arc<KvEntry>, with_value: bool) -> v1::TxnResult {
+pub(crate) fn key_result(
+    state: &CatalogState,
+    row: &Arc<KvEntry>,
+    with_value: bool,
+) -> v1::TxnResult {
     let mut entry = KvEntry::clone(row);
     if !with_value {
         entry.value.clear();
     }
-    result(txn_result::Result::Kv(entry), with_value)
+    v1::TxnResult {
+        expiry: state.key_expiries.get(&row.key),
+        ..result(txn_result::Result::Kv(entry), with_value)
+    }
 }
 
 fn empty_result(wanted: &KvEntry) -> v1::TxnResult {
@@ -286,5 +295,6 @@ const fn result(result: txn_result::Result, with_value: bool) -> v1::TxnResult {
     v1::TxnResult {
         result: Some(result),
         with_value,
+        expiry: None,
     }
 }

@@ -15,6 +15,7 @@ use crate::record::{
 };
 use crate::rows::StateChange;
 use crate::staged_restore::StagedRestore;
+use crate::state::key_journal::KeyJournal;
 use crate::state::{CatalogState, StateScalars, TableIndexes};
 use crate::topics::TouchedTopics;
 
@@ -41,6 +42,7 @@ pub(crate) fn rebuild(
 struct StateRebuilder {
     state: CatalogState,
     meta: Option<StateScalars>,
+    ttl_paused_millis: u64,
     count: u64,
     touched: TouchedTopics,
     scopes: Vec<(IndexTable, FoldedName, u64)>,
@@ -66,6 +68,7 @@ impl StateRebuilder {
             index: meta.index,
             stale_nodes: None,
             is_rebuild: true,
+            author: None,
         };
         match record {
             SnapshotRecord::Meta(_) => {}
@@ -79,6 +82,18 @@ impl StateRebuilder {
             }
             SnapshotRecord::Session(session) => change.put_session(session, true),
             SnapshotRecord::Kv(entry) => change.put_kv(entry),
+            SnapshotRecord::KeyTtl(row) => {
+                // The leader would try forever to expire a key that does not exist.
+                let (key, _) = (self.state.kv.get_key_value(&row.key[..]))
+                    .ok_or_else(|| invalid_record("a TTL without its key"))?;
+                Arc::make_mut(&mut self.state.key_expiries).insert_stored(key.clone(), row.expiry);
+            }
+            SnapshotRecord::KeyVersion(row) => {
+                Arc::make_mut(&mut self.state.history).keys.insert(row)
+            }
+            SnapshotRecord::ConfigVersion(row) => {
+                Arc::make_mut(&mut self.state.history).config.insert(row)
+            }
             SnapshotRecord::ServerKey(key) => {
                 self.state
                     .server_keys
@@ -179,6 +194,8 @@ impl StateRebuilder {
         self.touched.touch_everything();
         self.state.cluster_id =
             (!meta.cluster_id.is_empty()).then(|| meta.cluster_id.as_str().into());
+        self.state.key_journal = KeyJournal::starting_after(meta.index);
+        self.ttl_paused_millis = meta.ttl_paused_millis;
         self.meta = Some(StateScalars {
             index: meta.index,
             base: meta.base,
@@ -265,6 +282,7 @@ impl StateRebuilder {
         }
         let state = &mut self.state;
         state.scalars = self.meta.ok_or(RestoreError::NoMeta)?;
+        Arc::make_mut(&mut state.key_expiries).pause(self.ttl_paused_millis);
         for table in [
             &mut state.node_scopes,
             &mut state.service_scopes,

@@ -3,6 +3,8 @@
 //! Records are emitted table by table, with each table's rows sorted by key. The parent module serializes the records
 //! to bytes.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use weft_proto::v1;
 
@@ -10,8 +12,8 @@ use super::record_ref::RecordRef;
 use crate::digest::HashedTable;
 use crate::keys::FoldedName;
 use crate::record::{
-    HASH_FORM, ImportedRecord, IndexRow, IndexTable, RecordMessage, SnapshotEnd, SnapshotRecord,
-    StateMetadata,
+    HASH_FORM, ImportedRecord, IndexRow, IndexTable, KeyTtlRecord, RecordMessage, SnapshotEnd,
+    SnapshotRecord, StateMetadata,
 };
 use crate::state::CatalogState;
 
@@ -117,6 +119,7 @@ impl CatalogState {
                     .values()
                     .map(|row| SnapshotRecord::Namespace(v1::Namespace::clone(row))),
             )
+            .chain(self.ttl_and_history_records())
             .chain(self.acl_records())
             .chain(self.peering_records())
             .chain(self.index_records())
@@ -132,6 +135,10 @@ impl CatalogState {
                 && self.machines.is_empty()
                 && self.revoked_nodes.is_empty()
                 && self.leaf_holders.is_empty()
+                && self.key_expiries.is_empty()
+                && self.history.keys.is_empty()
+                && self.history.config.is_empty()
+                && self.key_history_policies().next().is_none()
                 && self.namespaces.values().all(|row| row.hosts.is_empty()))
     }
 
@@ -143,6 +150,7 @@ impl CatalogState {
             base: s.base,
             restore_epoch: s.restore_epoch,
             recoveries: s.recoveries,
+            ttl_paused_millis: self.key_expiries.paused_millis(),
             cluster_time: s.cluster_time,
             cluster_version: s.cluster_version,
             leader_term: s.leader_term,
@@ -159,6 +167,30 @@ impl CatalogState {
             ],
             cluster_id: self.cluster_id().to_owned(),
         }
+    }
+
+    fn ttl_and_history_records(&self) -> impl Iterator<Item = SnapshotRecord> + '_ {
+        let ttls = self.key_expiries.stored().map(|(key, expiry)| {
+            SnapshotRecord::KeyTtl(KeyTtlRecord {
+                key: key.clone(),
+                expiry: *expiry,
+            })
+        });
+        let copy = |row: &Arc<v1::RecordVersion>| v1::RecordVersion::clone(row);
+        ttls.chain(
+            self.history
+                .keys
+                .iter()
+                .map(copy)
+                .map(SnapshotRecord::KeyVersion),
+        )
+        .chain(
+            self.history
+                .config
+                .iter()
+                .map(copy)
+                .map(SnapshotRecord::ConfigVersion),
+        )
     }
 
     /// Returns the ACL records. Yields no records if ACLs were never used, because servers without ACL support do not

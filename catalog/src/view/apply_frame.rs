@@ -63,6 +63,7 @@ impl CatalogState {
             index: frame.index,
             stale_nodes: None,
             is_rebuild: false,
+            author: None,
         };
         change.in_batch(|change| remove(change, &frame))?;
         change.in_batch(|change| {

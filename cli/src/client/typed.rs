@@ -1,5 +1,7 @@
 //! Deserializes responses into the types of [`weft_api`].
 
+use bytes::Bytes;
+use http::{Method, StatusCode};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -31,6 +33,17 @@ impl AgentHttpClient {
         decode(&self.get(path, query).await?)
     }
 
+    /// Sends a GET request that depends on `parameter`, which Consul and older servers would ignore.
+    pub(crate) async fn get_applying(
+        &self,
+        parameter: &str,
+        path: &str,
+        query: QueryParameters<'_>,
+    ) -> Result<AgentResponse, CliFailure> {
+        let response = self.send(Method::GET, path, query, Bytes::new()).await?;
+        response.require_applied(parameter)
+    }
+
     /// Fetches a list and returns each item with its original JSON. Used by commands that filter or sort their output.
     pub(crate) async fn get_items<T: DeserializeOwned>(
         &self,
@@ -50,6 +63,42 @@ impl AgentResponse {
     pub(crate) fn is_filtered_by_acls(&self) -> bool {
         let header = self.headers.get("x-consul-results-filtered-by-acls");
         header.is_some_and(|value| value == "true")
+    }
+
+    /// Returns `true` if the response confirms that `parameter` was honoured.
+    pub(crate) fn has_applied(&self, parameter: &str) -> bool {
+        let header = self.headers.get(weft_api::APPLIED_HEADER);
+        let names = header
+            .and_then(|value| value.to_str().ok())
+            .unwrap_or_default();
+        names.split(',').any(|name| name.trim() == parameter)
+    }
+
+    /// Returns the response if it is successful and confirms that `parameter` was honoured.
+    pub(crate) fn require_applied(self, parameter: &str) -> Result<Self, CliFailure> {
+        let is_missing_key = self.status == StatusCode::NOT_FOUND && self.reason_id().is_none();
+        let is_ignored = self.status.is_success() || is_missing_key;
+        if is_ignored && !self.has_applied(parameter) {
+            let message = format!("the servers do not support ?{parameter}; nothing was changed");
+            return Err(CliFailure::new(CliExit::Negative, message).hint(
+                "upgrade all servers to weft 0.3 or later, and finish any migration from Consul",
+            ));
+        }
+        if self.status.is_success() {
+            Ok(self)
+        } else {
+            Err(self.failure_of_status())
+        }
+    }
+
+    /// Returns the value of `X-Consul-Index`.
+    pub(crate) fn index(&self) -> Option<u64> {
+        self.headers
+            .get("x-consul-index")?
+            .to_str()
+            .ok()?
+            .parse()
+            .ok()
     }
 
     /// Returns the reason ID of an error response. Consul does not send this header.

@@ -23,6 +23,7 @@ pub mod coordinates;
 mod decoding;
 pub mod events;
 pub mod health;
+pub mod history;
 pub mod join_tokens;
 pub mod keyring;
 pub mod kv;
@@ -36,3 +37,6 @@ pub mod sessions;
 pub mod upgrade;
 
 pub use decoding::{ResponseDecodeError, decode};
+
+/// Response header that lists the optional parameters that the agent has honoured, separated by commas.
+pub const APPLIED_HEADER: &str = "x-weft-applied";

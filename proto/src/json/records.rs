@@ -253,7 +253,12 @@ pub fn check_of(json: &mut JsonWriter, check: &v1::Check, peer: &str) {
 }
 
 /// Writes a KV entry. If `with_value` is false, `Value` is null, as in the results of transactional writes.
-pub fn kv(json: &mut JsonWriter, entry: &v1::KvEntry, with_value: bool) {
+pub fn kv(
+    json: &mut JsonWriter,
+    entry: &v1::KvEntry,
+    expiry: Option<v1::KeyExpiry>,
+    with_value: bool,
+) {
     json.object(|json| {
         json.key("LockIndex").number(entry.lock_index);
         json.key("Key").string_lossy(&entry.key);
@@ -265,6 +270,13 @@ pub fn kv(json: &mut JsonWriter, entry: &v1::KvEntry, with_value: bool) {
         }
         if !entry.session.is_empty() {
             json.key("Session").string(&entry.session);
+        }
+        if let Some(expiry) = expiry {
+            json.key("TTL")
+                .string(&crate::key_ttl::format_millis(expiry.ttl_millis));
+            let deadline = crate::ids::UnixMillis(expiry.deadline_millis);
+            json.key("ExpiresAt")
+                .string(&crate::clock::rfc3339(deadline));
         }
         indexes(json, entry.create_index, entry.modify_index);
     });
@@ -313,13 +325,13 @@ mod tests {
             ..Default::default()
         };
         assert_eq!(
-            text(|json| kv(json, &entry, true)),
+            text(|json| kv(json, &entry, None, true)),
             r#"{"LockIndex":0,"Key":"a/b","Flags":0,"Value":"aGk=","CreateIndex":9,"ModifyIndex":10}"#
         );
         entry.value.clear();
         entry.session = "s".to_owned();
         assert_eq!(
-            text(|json| kv(json, &entry, true)),
+            text(|json| kv(json, &entry, None, true)),
             r#"{"LockIndex":0,"Key":"a/b","Flags":0,"Value":null,"Session":"s","CreateIndex":9,"ModifyIndex":10}"#
         );
     }

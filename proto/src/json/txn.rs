@@ -7,11 +7,11 @@ use serde_json::Value;
 use super::decode::{DecodeError, JsonObject, rows};
 use super::write::JsonWriter;
 use super::{input, records};
-use crate::v1;
 use crate::v1::txn_op::Op;
 use crate::v1::txn_result;
+use crate::{key_ttl, v1};
 
-const KV_VERBS: [(&str, v1::KvVerb); 13] = [
+const KV_VERBS: [(&str, v1::KvVerb); 15] = [
     ("set", v1::KvVerb::Set),
     ("cas", v1::KvVerb::Cas),
     ("lock", v1::KvVerb::Lock),
@@ -25,6 +25,8 @@ const KV_VERBS: [(&str, v1::KvVerb); 13] = [
     ("delete", v1::KvVerb::Delete),
     ("delete-tree", v1::KvVerb::DeleteTree),
     ("delete-cas", v1::KvVerb::DeleteCas),
+    ("renew", v1::KvVerb::Renew),
+    ("persist", v1::KvVerb::Persist),
 ];
 
 const CATALOG_VERBS: [(&str, v1::CatalogVerb); 5] = [
@@ -117,7 +119,41 @@ fn kv_op(object: &JsonObject<'_>) -> Result<v1::KvCommand, DecodeError> {
             modify_index: object.unsigned("Index")?,
             ..Default::default()
         }),
+        ttl_millis: key_ttl_millis(object, verb)?,
+        purge: key_purge(object, verb)?,
     })
+}
+
+fn key_ttl_millis(object: &JsonObject<'_>, verb: v1::KvVerb) -> Result<u64, DecodeError> {
+    use v1::KvVerb::{Cas, Persist, Renew, Set};
+    if matches!(verb, Renew | Persist)
+        && (!object.bytes("Value")?.is_empty() || object.unsigned("Flags")? != 0)
+    {
+        return Err(object.bad_value(
+            "Value",
+            "the verbs renew and persist keep the value and the flags",
+        ));
+    }
+    let text = object.text("TTL")?;
+    if text.is_empty() {
+        return Ok(0);
+    }
+    if !matches!(verb, Set | Cas | Renew) {
+        return Err(object.bad_value("TTL", "only the verbs set, cas and renew accept a TTL"));
+    }
+    key_ttl::parse_millis(&text).map_err(|error| object.bad_value("TTL", error))
+}
+
+fn key_purge(object: &JsonObject<'_>, verb: v1::KvVerb) -> Result<bool, DecodeError> {
+    use v1::KvVerb::{Delete, DeleteCas, DeleteTree};
+    let purge = object.flag("Purge")?;
+    if purge && !matches!(verb, Delete | DeleteCas | DeleteTree) {
+        return Err(object.bad_value(
+            "Purge",
+            "only the verbs delete, delete-cas and delete-tree accept it",
+        ));
+    }
+    Ok(purge)
 }
 
 fn catalog_verb(object: &JsonObject<'_>) -> Result<i32, DecodeError> {
@@ -164,7 +200,9 @@ pub fn outcome(json: &mut JsonWriter, outcome: &v1::TxnOutcome, read: Option<(u6
 
 fn result(json: &mut JsonWriter, row: &v1::TxnResult) {
     json.object(|json| match &row.result {
-        Some(txn_result::Result::Kv(entry)) => records::kv(json.key("KV"), entry, row.with_value),
+        Some(txn_result::Result::Kv(entry)) => {
+            records::kv(json.key("KV"), entry, row.expiry, row.with_value)
+        }
         Some(txn_result::Result::Node(node)) => records::node(json.key("Node"), node),
         Some(txn_result::Result::Service(inner)) => {
             if let Some(service) = &inner.service {

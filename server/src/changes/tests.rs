@@ -156,6 +156,7 @@ fn history_omits_kv_writes_and_token_secrets() {
     let put = v1::KvCommand {
         verb: v1::KvVerb::Set.into(),
         entry: Some(entry),
+        ..v1::KvCommand::default()
     };
     world.apply(Command::Kv(put), "");
     assert!(world.summaries(&all()).is_empty());

@@ -12,6 +12,7 @@ mod certificate_keys;
 pub(crate) mod failure_grace;
 pub(crate) mod fitness;
 mod health;
+mod key_expiry;
 pub(crate) mod machines;
 mod node_proposals;
 mod real_time;

@@ -157,6 +157,7 @@ mod tests {
             let put = v1::KvCommand {
                 verb: v1::KvVerb::Set.into(),
                 entry: Some(v1::KvEntry::default()),
+                ..v1::KvCommand::default()
             };
             server.write(Command::Kv(put)).await.unwrap();
             let state = server.state();

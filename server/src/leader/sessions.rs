@@ -62,7 +62,10 @@ pub(super) async fn run(server: &ServerCore) {
                 super::propose_leader_start(server).await;
                 started_in = quorum.period();
             }
-            SessionStep::ExpireDue => expire_due(server).await,
+            SessionStep::ExpireDue => {
+                expire_due(server).await;
+                super::key_expiry::expire_due(server).await;
+            }
         }
     }
 }

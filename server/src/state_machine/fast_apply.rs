@@ -58,6 +58,8 @@ fn changes_one_key(body: &mut &[u8]) -> bool {
                 | KvVerb::Cas
                 | KvVerb::Lock
                 | KvVerb::Unlock
+                | KvVerb::Renew
+                | KvVerb::Persist
                 | KvVerb::Delete
                 | KvVerb::DeleteCas
         )
@@ -90,6 +92,7 @@ mod tests {
                 key: "a".into(),
                 ..v1::KvEntry::default()
             }),
+            ..v1::KvCommand::default()
         })
     }
 

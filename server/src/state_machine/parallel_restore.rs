@@ -75,6 +75,7 @@ mod tests {
                     value: vec![7; 100].into(),
                     ..v1::KvEntry::default()
                 }),
+                ..v1::KvCommand::default()
             }));
         }
         let mut bytes = Vec::new();

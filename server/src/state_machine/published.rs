@@ -4,7 +4,6 @@
 //! always after the new state has been stored.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
 use weft_catalog::{CatalogState, TouchedTopics, WatchHub};
@@ -13,17 +12,17 @@ use weft_catalog::{CatalogState, TouchedTopics, WatchHub};
 pub struct PublishedState {
     state: ArcSwap<CatalogState>,
     hub: WatchHub,
-    notified_index: AtomicU64,
 }
 
 impl PublishedState {
     /// Creates a published state from `state`, with no watchers.
     #[must_use]
     pub fn new(state: Arc<CatalogState>) -> Self {
+        let hub = WatchHub::new();
+        hub.mark_notified(state.index().get());
         Self {
-            notified_index: AtomicU64::new(state.index().get()),
             state: ArcSwap::new(state),
-            hub: WatchHub::new(),
+            hub,
         }
     }
 
@@ -42,7 +41,7 @@ impl PublishedState {
     /// Returns the index up to which all watchers have been notified.
     #[must_use]
     pub fn notified_index(&self) -> u64 {
-        self.notified_index.load(Ordering::SeqCst)
+        self.hub.notified_index()
     }
 
     /// Publishes `state`, then wakes the watchers of the `touched` topics. Because the state is stored first, a reader
@@ -51,7 +50,7 @@ impl PublishedState {
         let index = state.index().get();
         let old = self.state.swap(state);
         self.hub.publish(touched);
-        self.notified_index.fetch_max(index, Ordering::SeqCst);
+        self.hub.mark_notified(index);
         drop_previous_state(old);
     }
 }

@@ -118,15 +118,15 @@ impl SearchStep {
     }
 }
 
-/// Returns the history as it was known at time `until`, sorted by start time. Omits rejected requests and reads without
-/// a result, which do not constrain the order.
+/// Returns the history as it was known at time `until`, sorted by start time. Omits rejected requests, and reads and
+/// renewals without a result, which do not constrain the order.
 fn steps_until(operations: &[KvOperation], until: Duration) -> Vec<SearchStep> {
     let begun = operations.iter().filter(|o| o.start <= until);
     let mut steps: Vec<_> = begun
         .filter_map(|operation| {
             let is_known = has_result(operation) && operation.end <= until;
-            let explains_nothing =
-                operation.outcome == KvOutcome::Refused || operation.request == KvRequest::Get;
+            let explains_nothing = operation.outcome == KvOutcome::Refused
+                || matches!(operation.request, KvRequest::Get | KvRequest::Renew);
             if !is_known && explains_nothing {
                 return None;
             }
@@ -232,17 +232,15 @@ fn next_steps(
     placed: &PlacedSteps,
     state: KeyModel,
 ) -> Vec<(usize, KeyModel)> {
-    let mut earliest_end = Duration::MAX;
+    let (candidates, earliest_end) = candidate_steps(steps, placed);
+    // The next step takes effect before any unplaced step has ended, and so does an expiry that precedes it.
+    let expired = state.expired_by(earliest_end);
     let mut next = Vec::new();
-    for (number, step) in steps.iter().enumerate().skip(placed.first_missing()) {
-        if step.start > earliest_end {
-            break;
-        }
-        if placed.contains(number) {
-            continue;
-        }
-        earliest_end = earliest_end.min(step.end);
-        let Some(after) = state.apply(step.request, step.outcome) else {
+    for number in candidates {
+        let step = &steps[number];
+        let apply = |state: KeyModel| state.apply(step.request, step.outcome, step.start);
+        next.extend(expired.and_then(apply).map(|after| (number, after)));
+        let Some(after) = apply(state) else {
             continue;
         };
         // A read that pins the index of a value is ambiguous if an unplaced step writes the same value again.
@@ -269,6 +267,22 @@ fn next_steps(
     // valid order.
     next.sort_by_key(|(number, _)| Reverse(steps[*number].end));
     next
+}
+
+/// Returns the unplaced steps that no other unplaced step must precede, and the earliest end of an unplaced step.
+fn candidate_steps(steps: &[SearchStep], placed: &PlacedSteps) -> (Vec<usize>, Duration) {
+    let mut earliest_end = Duration::MAX;
+    let mut candidates = Vec::new();
+    for (number, step) in steps.iter().enumerate().skip(placed.first_missing()) {
+        if step.start > earliest_end {
+            break;
+        }
+        if !placed.contains(number) {
+            earliest_end = earliest_end.min(step.end);
+            candidates.push(number);
+        }
+    }
+    (candidates, earliest_end)
 }
 
 #[cfg(test)]
@@ -420,6 +434,85 @@ mod tests {
     }
 
     #[test]
+    fn key_may_expire_late_but_never_early() {
+        let ttl = Duration::from_secs(10);
+        let lease = operation((0, 1), KvRequest::PutWithTtl { value: 1, ttl }, DONE);
+        let missing = |at| operation((at, at + 1), KvRequest::Get, KvOutcome::Read(None));
+        let renew = |at, outcome| operation((at, at + 1), KvRequest::Renew, outcome);
+        for (name, later, is_valid) in [
+            ("on time", vec![missing(9)], true),
+            ("late", vec![read((50, 51), 1, 7), missing(60)], true),
+            ("early", vec![missing(8)], false),
+            (
+                "back after its expiry",
+                vec![missing(11), read((13, 14), 1, 7)],
+                false,
+            ),
+            (
+                "despite a renewal",
+                vec![renew(5, DONE), missing(12)],
+                false,
+            ),
+            (
+                "after a lost renewal",
+                vec![renew(5, KvOutcome::Unknown), missing(12)],
+                true,
+            ),
+            (
+                "an early renewal fails",
+                vec![renew(5, KvOutcome::Written(false))],
+                false,
+            ),
+            (
+                "renewed after its expiry",
+                vec![missing(11), renew(13, DONE)],
+                false,
+            ),
+            (
+                "after its TTL was removed",
+                vec![put((2, 3), 2, DONE), missing(20)],
+                false,
+            ),
+        ] {
+            let verdict = check_key(&[vec![lease], later].concat(), SEARCH_LIMIT);
+            assert_eq!(verdict == KeyVerdict::Linearizable, is_valid, "{name}");
+        }
+    }
+
+    #[test]
+    fn rollback_restores_the_previous_value_exactly_once() {
+        let before = [
+            put((1, 2), 1, DONE),
+            put((3, 4), 2, DONE),
+            put((5, 6), 3, DONE),
+            read((7, 8), 3, 7),
+        ];
+        let rollback =
+            |at, value| operation((at, at + 1), KvRequest::Rollback { value, index: 7 }, DONE);
+        for (name, later, is_valid) in [
+            (
+                "the previous value",
+                vec![rollback(9, 2), read((11, 12), 2, 8)],
+                true,
+            ),
+            (
+                "the history has lost a version",
+                vec![rollback(9, 1)],
+                false,
+            ),
+            (
+                "the old index returns",
+                vec![rollback(9, 2), read((11, 12), 2, 5)],
+                false,
+            ),
+            ("two succeed", vec![rollback(9, 2), rollback(9, 2)], false),
+        ] {
+            let verdict = check_key(&[before.to_vec(), later].concat(), SEARCH_LIMIT);
+            assert_eq!(verdict == KeyVerdict::Linearizable, is_valid, "{name}");
+        }
+    }
+
+    #[test]
     fn search_is_undecided_when_limit_is_reached() {
         let mut operations: Vec<_> = (0..40)
             .map(|value| put((1, 2), value, KvOutcome::Unknown))
@@ -437,13 +530,16 @@ mod tests {
             let mut rest = left.to_vec();
             let step = rest.remove(at);
             let is_too_early = rest.iter().any(|other| other.end < step.start);
-            let after = state.apply(step.request, step.outcome);
-            !is_too_early && after.is_some_and(|after| has_order_by_trying_all(&rest, after))
+            let earliest_end = rest.iter().map(|other| other.end).fold(step.end, Ord::min);
+            let before = std::iter::once(state).chain(state.expired_by(earliest_end));
+            let mut after =
+                before.filter_map(|state| state.apply(step.request, step.outcome, step.start));
+            !is_too_early && after.any(|after| has_order_by_trying_all(&rest, after))
         })
     }
 
     fn any_operation() -> impl Strategy<Value = KvOperation> {
-        let request = (0..7_u8, 1..4_u64, 0..4_u64, 0..2_usize);
+        let request = (0..10_u8, 1..4_u64, 0..4_u64, 0..2_usize);
         let outcome = (
             0..6_u8,
             1..4_u64,
@@ -458,6 +554,12 @@ mod tests {
                 3 => KvRequest::Delete,
                 4 => KvRequest::Cas { value, index },
                 5 => KvRequest::Acquire { value, session },
+                6 => KvRequest::PutWithTtl {
+                    value,
+                    ttl: Duration::from_secs(4),
+                },
+                7 => KvRequest::Renew,
+                8 => KvRequest::Rollback { value, index },
                 _ => KvRequest::Release { value, session },
             };
             let (kind, value, index, session) = outcome;

@@ -13,7 +13,7 @@ use serde_json::Value;
 use weft_harness::http::Reply;
 use weft_proto::clock::{Clock as _, SystemClock};
 
-use crate::history::{KvOutcome, KvRecord, KvRequest};
+use crate::history::{KvOutcome, KvRecord, KvRequest, UNMET_CONDITIONS};
 
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 /// Reason IDs that guarantee that the write was not and will never be proposed to Raft.
@@ -73,7 +73,11 @@ impl<'a> KvClient<'a> {
             // `EndSession` is not a KV request. It only appears in histories recorded by other clients.
             KvRequest::EndSession { .. } => return (KvOutcome::Refused, None),
             KvRequest::Put { .. } => ("PUT", String::new()),
-            KvRequest::Cas { index, .. } => ("PUT", format!("cas={index}")),
+            KvRequest::PutWithTtl { ttl, .. } => ("PUT", format!("ttl={}ms", ttl.as_millis())),
+            KvRequest::Renew => ("PUT", "renew".to_owned()),
+            KvRequest::Cas { index, .. } | KvRequest::Rollback { index, .. } => {
+                ("PUT", format!("cas={index}"))
+            }
             KvRequest::Acquire { session: of, .. } => ("PUT", format!("acquire={}", session(of))),
             KvRequest::Release { session: of, .. } => ("PUT", format!("release={}", session(of))),
         };
@@ -84,6 +88,21 @@ impl<'a> KvClient<'a> {
             Err(KvRequestError::NotSent) => (KvOutcome::Refused, None),
             Err(KvRequestError::NoResponse) => (KvOutcome::Unknown, None),
         }
+    }
+
+    /// Reads the history of `key`, and returns the request that restores the previous value, if there is such a value.
+    pub(crate) fn plan_rollback(&mut self, key: &str, limit: Duration) -> Option<KvRequest> {
+        let history = self
+            .send("GET", &format!("/v1/kv/{key}?history"), "", limit)
+            .ok()?
+            .json()?;
+        let value = STANDARD
+            .decode(history["Versions"][1]["Value"].as_str()?)
+            .ok()?;
+        Some(KvRequest::Rollback {
+            value: String::from_utf8(value).ok()?.parse().ok()?,
+            index: history["ModifyIndex"].as_u64()?,
+        })
     }
 
     pub(crate) fn send(
@@ -159,6 +178,7 @@ impl KvResponse {
                 b"false" => KvOutcome::Written(false),
                 _ => KvOutcome::Unknown,
             },
+            _ if UNMET_CONDITIONS.contains(&self.reason.as_str()) => KvOutcome::Written(false),
             _ if WITHOUT_EFFECT.contains(&self.reason.as_str()) => KvOutcome::Refused,
             _ => KvOutcome::Unknown,
         }

@@ -212,6 +212,18 @@ impl<'a> ChaosCluster<'a> {
         id.context("no session could be created")
     }
 
+    /// Makes the servers keep the history of the workload's keys.
+    pub(crate) fn enable_key_history(&self) -> Result<()> {
+        let body =
+            r#"{"Kind": "kv-history", "Name": "chaos", "Prefix": "chaos/", "MaxVersions": 3}"#;
+        let written = wait::within(READY_LIMIT, || {
+            send(1, "PUT", "/v1/config", body).filter(|reply| reply.body.trim_ascii() == b"true")
+        });
+        written
+            .map(drop)
+            .context("the history of keys could not be enabled")
+    }
+
     /// Waits for the abandoned sessions to expire. Returns the sessions that still exist after the deadline.
     pub(crate) fn endless_sessions(&self) -> Vec<String> {
         let begun = self.clock.monotonic();

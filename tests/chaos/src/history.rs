@@ -5,6 +5,9 @@ use std::time::Duration;
 
 use serde::Deserialize;
 
+/// Reason IDs with which a write reports that its condition on the key's TTL or lock was not met.
+pub const UNMET_CONDITIONS: [&str; 3] = ["kv.key.unknown", "kv.ttl.missing", "kv.ttl.locked"];
+
 /// A key's entry as returned by a read.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, Hash)]
 pub struct KvRecord {
@@ -15,7 +18,7 @@ pub struct KvRecord {
     pub session: Option<usize>,
 }
 
-/// A request for one key. Every write in a history uses a unique value.
+/// A request for one key. Every write in a history uses a unique value, except for a rollback.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq)]
 pub enum KvRequest {
     Get,
@@ -40,6 +43,18 @@ pub enum KvRequest {
     /// Invalidates the session, which releases the key's lock if the session holds it.
     EndSession {
         session: usize,
+    },
+    /// Writes the value with a TTL, unless the key is locked.
+    PutWithTtl {
+        value: u64,
+        ttl: Duration,
+    },
+    /// Restarts the TTL, if the key exists and has a TTL.
+    Renew,
+    /// Like `Cas`, with the value that the key's history listed as the version before `index`.
+    Rollback {
+        value: u64,
+        index: u64,
     },
 }
 
@@ -70,8 +85,10 @@ impl KvRequest {
     #[must_use]
     pub fn value(&self) -> Option<u64> {
         match *self {
-            Self::Get | Self::Delete | Self::EndSession { .. } => None,
+            Self::Get | Self::Delete | Self::EndSession { .. } | Self::Renew => None,
             Self::Put { value }
+            | Self::PutWithTtl { value, .. }
+            | Self::Rollback { value, .. }
             | Self::Cas { value, .. }
             | Self::Acquire { value, .. }
             | Self::Release { value, .. } => Some(value),
@@ -93,6 +110,11 @@ impl fmt::Display for KvRequest {
             Self::Get => f.write_str("get"),
             Self::Put { value } => write!(f, "put {value}"),
             Self::Delete => f.write_str("delete"),
+            Self::PutWithTtl { value, ttl } => write!(f, "put {value} with a TTL of {ttl:?}"),
+            Self::Renew => f.write_str("renew"),
+            Self::Rollback { value, index } => {
+                write!(f, "roll back to {value} if the index is {index}")
+            }
             Self::EndSession { session } => write!(f, "end session {session}"),
             Self::Cas { value, index } => write!(f, "put {value} if the index is {index}"),
             Self::Acquire { value, session } => write!(f, "put {value}, lock by session {session}"),

@@ -3,7 +3,11 @@
 //! Defines which results are possible in each state. Writes do not return their `ModifyIndex`, so the model tracks a
 //! lower bound until a read or a compare-and-set reveals the exact index.
 //!
+//! A key with a TTL may disappear at any time after its TTL has passed since the start of its last write or renewal.
+//!
 //! See the Consul HTTP API documentation, "KV Store".
+
+use std::time::Duration;
 
 use crate::history::{KvOutcome, KvRequest};
 
@@ -12,12 +16,17 @@ use crate::history::{KvOutcome, KvRequest};
 pub struct KeyModel {
     entry: Option<ModelEntry>,
     index: ModelIndex,
+    /// The value that the current value has replaced, or `None` if the key did not exist before.
+    previous: Option<u64>,
+    /// The earliest time at which a key with a TTL may expire. Zero for other keys.
+    earliest_expiry: Duration,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct ModelEntry {
     value: u64,
     session: Option<usize>,
+    ttl: Option<Duration>,
 }
 
 /// The exact index of the last change, or a lower bound for it.
@@ -49,20 +58,27 @@ impl KeyModel {
     pub const MISSING: Self = Self {
         entry: None,
         index: ModelIndex::Above(0),
+        previous: None,
+        earliest_expiry: Duration::ZERO,
     };
+
+    /// Returns the state after the key's expiry, or `None` if the key cannot have expired by `time`.
+    #[must_use]
+    pub fn expired_by(self, time: Duration) -> Option<Self> {
+        self.entry?.ttl?;
+        (time >= self.earliest_expiry).then(|| self.deleted())
+    }
 
     /// Returns the state after applying a request with the given result, or `None` if the result is impossible in this
     /// state. A write with an unknown result is treated as successful, because the checker can omit it to model
-    /// failure.
+    /// failure. `start` is the time at which the request was sent.
     #[must_use]
-    pub fn apply(self, request: KvRequest, outcome: KvOutcome) -> Option<Self> {
+    pub fn apply(self, request: KvRequest, outcome: KvOutcome, start: Duration) -> Option<Self> {
         let succeeds = match outcome {
             KvOutcome::Read(record) => {
-                let found = record.map(|record| ModelEntry {
-                    value: record.value,
-                    session: record.session,
-                });
-                let is_possible = request == KvRequest::Get && found == self.entry;
+                let found = record.map(|record| (record.value, record.session));
+                let stored = self.entry.map(|entry| (entry.value, entry.session));
+                let is_possible = request == KvRequest::Get && found == stored;
                 return match record {
                     _ if !is_possible => None,
                     None => Some(self),
@@ -82,14 +98,35 @@ impl KeyModel {
                 let held = self.entry.filter(|_| holder == Some(session));
                 succeeds.then(|| held.map_or(self, |entry| self.changed(entry.value, None)))
             }
-            KvRequest::Cas { value, index } if succeeds => {
+            KvRequest::PutWithTtl { value, ttl } => {
+                let entry = ModelEntry {
+                    value,
+                    session: None,
+                    ttl: Some(ttl),
+                };
+                let after = if succeeds {
+                    self.replaced(entry).renewed(start)?
+                } else {
+                    self
+                };
+                (holder.is_none() == succeeds).then_some(after)
+            }
+            KvRequest::Renew if succeeds => self.renewed(start),
+            KvRequest::Renew => self.renewed(start).is_none().then_some(self),
+            // With index 0, the key may have been created and deleted again since the client read the history.
+            KvRequest::Rollback { value, index }
+                if succeeds && index > 0 && self.previous != Some(value) =>
+            {
+                None
+            }
+            KvRequest::Cas { value, index } | KvRequest::Rollback { value, index } if succeeds => {
                 let expected = match self.entry {
                     None => (index == 0).then_some(self),
                     Some(_) => self.with_index(index),
                 };
                 expected.map(|state| state.changed(value, holder))
             }
-            KvRequest::Cas { index, .. } => {
+            KvRequest::Cas { index, .. } | KvRequest::Rollback { index, .. } => {
                 let must_succeed = match self.entry {
                     None => index == 0,
                     Some(_) => self.index == ModelIndex::Exactly(index),
@@ -127,24 +164,51 @@ impl KeyModel {
         Some(Self { index, ..self })
     }
 
-    /// Returns the state after a write. Writing an identical entry is a no-op and keeps the index.
+    /// Returns the state after a write without a TTL.
     fn changed(self, value: u64, session: Option<usize>) -> Self {
-        let entry = Some(ModelEntry { value, session });
-        if entry == self.entry {
+        self.replaced(ModelEntry {
+            value,
+            session,
+            ttl: None,
+        })
+    }
+
+    /// Returns the state after a write. Writing an identical entry is a no-op and keeps the index. A change of only the
+    /// lock adds no version to the history.
+    fn replaced(self, entry: ModelEntry) -> Self {
+        if Some(entry) == self.entry {
             return self;
         }
+        let is_same_version = self
+            .entry
+            .is_some_and(|old| old.value == entry.value && old.ttl == entry.ttl);
         Self {
-            entry,
+            entry: Some(entry),
             index: self.index.after_change(),
+            previous: if is_same_version {
+                self.previous
+            } else {
+                self.entry.map(|old| old.value)
+            },
+            earliest_expiry: Duration::ZERO,
         }
+    }
+
+    /// Returns the state after a renewal that was sent at `start`, or `None` if the key has no TTL.
+    fn renewed(self, start: Duration) -> Option<Self> {
+        let earliest_expiry = self.earliest_expiry.max(start + self.entry?.ttl?);
+        Some(Self {
+            earliest_expiry,
+            ..self
+        })
     }
 
     fn deleted(self) -> Self {
         match self.entry {
             None => self,
             Some(_) => Self {
-                entry: None,
                 index: self.index.after_change(),
+                ..Self::MISSING
             },
         }
     }

@@ -122,6 +122,7 @@ pub fn run(plan: &ChaosPlan, mut progress: impl FnMut(&HistorySummary)) -> Resul
     let weft = &plan.weft;
     let data = &plan.data;
     let cluster = ChaosCluster::start(weft, plan.servers, plan.lease_reads, data, &clock)?;
+    cluster.enable_key_history()?;
     let sessions = (0..CLIENTS).map(|_| cluster.create_session());
     let mut run = ChaosRun {
         plan,

@@ -20,6 +20,8 @@ pub(crate) const WATCHED_KEYS: u64 = 4;
 const KEYS_PER_SECOND: u64 = 8;
 /// Request timeout, after which the result is recorded as unknown.
 const REQUEST_LIMIT: Duration = Duration::from_secs(1);
+/// The shortest valid TTL, so that many keys expire during a history.
+const KEY_TTL: Duration = Duration::from_secs(1);
 const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(100);
 /// `wait` time of blocking queries. Much longer than a wake-up takes, even on a busy machine.
 const WATCH_WAIT: Duration = Duration::from_secs(30);
@@ -179,7 +181,20 @@ impl<'a> KvUser<'a> {
             (of, index) if of == key => index,
             _ => 0,
         };
-        match self.rng.random_range(0..20) {
+        // The checks of blocking queries assume that only clients change a key.
+        let choices = if key < WATCHED_KEYS { 20 } else { 23 };
+        match self.rng.random_range(0..choices) {
+            20 => KvRequest::PutWithTtl {
+                value,
+                ttl: KEY_TTL,
+            },
+            21 => KvRequest::Renew,
+            22 => {
+                let connection = &mut self.connections[self.server];
+                connection
+                    .plan_rollback(&self.workload.key(key), REQUEST_LIMIT)
+                    .unwrap_or(KvRequest::Get)
+            }
             0..9 => KvRequest::Get,
             9..13 => KvRequest::Put { value },
             13..17 => KvRequest::Cas { value, index },

@@ -421,6 +421,37 @@ impl ExampleFixture {
         rule["ID"].as_str().unwrap().to_owned()
     }
 
+    /// Changes the record of an example twice, and replaces the sample indexes 27 and 42 with those of the changes.
+    fn with_real_versions(&self, line: &str) -> String {
+        let at = self.world.at(1);
+        at.write_entry(&json!({"Kind": "kv-history", "Name": "app", "Prefix": "app/"}));
+        let source = json!({"Name": "web", "Action": "allow"});
+        let intentions = json!({"Kind": "service-intentions", "Name": "db", "Sources": [source]});
+        let defaults = json!({"Kind": "service-defaults", "Name": "web", "Protocol": "http"});
+        let (path, mut entry) = if line.contains("intentions") {
+            ("/v1/config/service-intentions/db", intentions)
+        } else {
+            ("/v1/config/service-defaults/web", defaults)
+        };
+        let [old, new] = ["old", "new"].map(|text| {
+            entry["Meta"] = json!({"version": text});
+            at.write_entry(&entry);
+            at.kv_put("app/color", text);
+            let is_key = line.starts_with("weft kv");
+            let changed = at.get(if is_key { "/v1/kv/app/color" } else { path });
+            changed.unwrap().index()
+        });
+        let with_real_index = |word: &str| match word.split_once('=') {
+            Some((flag, "27")) => format!("{flag}={old}"),
+            Some((flag, "42")) => format!("{flag}={new}"),
+            _ => word.to_owned(),
+        };
+        line.split(' ')
+            .map(with_real_index)
+            .collect::<Vec<_>>()
+            .join(" ")
+    }
+
     /// Runs an example in a fresh directory, after replacing its sample IDs with real IDs.
     fn run_example(&self, example: &str) -> Output {
         self.prepare();
@@ -459,6 +490,12 @@ impl ExampleFixture {
             at.put("/v1/operator/ca/rotate", "").unwrap().ok();
             let roots = at.get("/v1/connect/ca/roots").unwrap().ok().json();
             line = line.replace("3d:91:5c", roots["Roots"][1]["ID"].as_str().unwrap());
+        }
+        if ["history", "diff", "rollback", "-undo"]
+            .iter()
+            .any(|word| line.contains(word))
+        {
+            line = self.with_real_versions(&line);
         }
         let kind = if line.contains("router") {
             "service-router"

@@ -15,6 +15,7 @@ mod gossip;
 mod handshakes;
 mod index_resets;
 mod joining;
+mod key_features;
 mod locks;
 mod machines;
 mod membership;

@@ -72,6 +72,18 @@ fn secondary_replicates_from_primary_and_survives_primary_outage() {
     let path = "/v1/config/service-defaults/web";
     assert_eq!(status(&dc1, path), 200);
     second.until("the defaults", || (status(&dc2, path) == 200).then_some(()));
+    // The indexes in the secondary datacenter's history are not valid for a write in the primary.
+    let history = dc2.get(&format!("{path}?history")).unwrap().ok().json();
+    assert_eq!(history["PrimaryDatacenter"], "dc1");
+    assert_eq!(
+        status(
+            &dc2,
+            &format!("/v1/config/?undo={}", history["ModifyIndex"])
+        ),
+        409
+    );
+    dc2.write_entry(&json!({"Kind": "kv-history", "Name": "app", "Prefix": "app/"}));
+    assert_eq!(status(&dc1, "/v1/config/kv-history/app"), 404);
     dc1.delete(path).unwrap().ok();
     second.until("their end", || (status(&dc2, path) == 404).then_some(()));
     let exports = json!({"Kind": "exported-services", "Name": "default",

@@ -158,6 +158,7 @@ fn catalog_with_rows() -> Catalog {
         let set = v1::KvCommand {
             verb: v1::KvVerb::Set.into(),
             entry: Some(entry),
+            ..v1::KvCommand::default()
         };
         apply(&mut catalog, index, Command::Kv(set));
     }

@@ -43,7 +43,12 @@ READ_REMOTE = "weft kv get -datacenter=dc2 color"
 # error message. Remove an entry once a release supports it.
 NEW_SETTINGS: dict[str, str] = {}
 FINALIZE = "weft operator upgrade finalize"
-NEW_COMMANDS = {"weft join-token create -node=c9 -read-namespace=shop": FINALIZE}
+NEW_COMMANDS = {
+    "weft join-token create -node=c9 -read-namespace=shop": FINALIZE,
+    "weft kv put -ttl=1h lease held": FINALIZE,
+    "weft kv delete -purge lease": FINALIZE,
+    """echo '{"Kind": "kv-history", "Name": "all", "Prefix": ""}' | weft config write -""": FINALIZE,
+}
 # IDs of the `weft check` checks that warn while agents run different versions.
 VERSION_CHECKS = ("agent.version", "gossip.versions", "mesh.replaced", "servers.version", "views.refused")
 

@@ -42,7 +42,12 @@ LIMITS = [
         "they only describe",
     ),
     Limit(
-        {"canary": "*", "exported-services": "*", "mesh": "AllowEnablingPermissiveMutualTLS Peering.*"},
+        {
+            "canary": "*",
+            "exported-services": "*",
+            "kv-history": "*",
+            "mesh": "AllowEnablingPermissiveMutualTLS Peering.*",
+        },
         None,
         "servers apply them",
     ),

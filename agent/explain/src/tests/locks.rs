@@ -71,6 +71,7 @@ impl LockedKey {
                     session: self.session.id.clone(),
                     ..v1::KvEntry::default()
                 }),
+                ..v1::KvCommand::default()
             }),
             node(self.node_status),
         ];

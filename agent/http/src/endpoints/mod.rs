@@ -21,3 +21,4 @@ pub(crate) mod snapshot;
 pub(crate) mod status;
 pub(crate) mod txn;
 pub(crate) mod ui;
+mod version_origin;

@@ -66,14 +66,28 @@ pub(crate) async fn put(mut call: ApiCall) -> Result<ApiReply, ApiError> {
         &call.api.writes.catalog
     };
     let _turn = queue.turn(body.len()).await?;
-    let outcome = call.write(Command::Txn(v1::Txn { ops })).await?;
+    let txn = v1::Txn { ops };
+    let applied = own_features(&txn);
+    let outcome = call.write(Command::Txn(txn)).await?;
     match outcome.result {
-        Some(v1::outcome::Result::Txn(outcome)) => Ok(reply(&call, outcome, None)),
+        Some(v1::outcome::Result::Txn(outcome)) => {
+            Ok(reply(&call, outcome, None).applied(&applied))
+        }
         _ => Err(ApiError::internal(
             "txn.outcome",
             "The transaction returned no result",
         )),
     }
+}
+
+/// Returns the names of the features in a transaction that Consul does not have.
+fn own_features(txn: &v1::Txn) -> Vec<&'static str> {
+    let ttl = txn.key_commands().any(v1::KvCommand::uses_ttl);
+    let purge = txn.key_commands().any(|command| command.purge);
+    ttl.then_some("ttl")
+        .into_iter()
+        .chain(purge.then_some("purge"))
+        .collect()
 }
 
 /// Decodes the operations of a transaction. The outer error is returned if the body is not valid JSON or specifies an

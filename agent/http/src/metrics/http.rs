@@ -84,6 +84,7 @@ pub(crate) struct HttpMetrics {
     pushes: Family<PushLabels, Counter>,
     consul_requests: Family<ConsulRequestLabels, Counter>,
     body_warnings: Family<BodyWarningLabels, Counter>,
+    kv_watch_resets: Counter,
     logins: Family<[(&'static str, String); 2], Counter>,
 }
 
@@ -110,6 +111,7 @@ impl HttpMetrics {
             pushes: Family::default(),
             consul_requests: Family::default(),
             body_warnings: Family::default(),
+            kv_watch_resets: Counter::default(),
             logins: Family::default(),
             routes,
         };
@@ -127,6 +129,11 @@ impl HttpMetrics {
             "weft_http_requests_in_flight",
             "Requests being answered",
             metrics.in_flight.clone(),
+        );
+        registry.register(
+            "weft_http_kv_watch_resets",
+            "Incremental watches of keys that received all entries again, because their changes were unknown",
+            metrics.kv_watch_resets.clone(),
         );
         registry.register(
             "weft_http_blocking_queries",
@@ -265,6 +272,10 @@ impl HttpMetrics {
     /// Returns the gauge of waiting blocking queries.
     pub(crate) fn waiting(&self) -> Gauge {
         self.waiting.clone()
+    }
+
+    pub(crate) fn count_kv_watch_reset(&self) {
+        self.kv_watch_resets.inc();
     }
 
     /// Counts a request that exceeds a rate limit.

@@ -21,7 +21,7 @@ use weft_catalog::{
     CatalogState, MIGRATION_PAUSE_MILLIS, ReadTrace, TableTopic, TopicSet, WatchTopic,
 };
 use weft_cluster::{ReadConsistency, RelayBody, RelayError, RelayedBody};
-use weft_proto::json::{JsonObject, decode};
+use weft_proto::json::{JsonObject, decode, txn};
 use weft_proto::migration::{CLUSTER_HEADER, CONSUL, WEFT};
 use weft_proto::v1::migration_command::Step;
 use weft_proto::v1::{self, MigrationPhase};
@@ -30,6 +30,7 @@ use super::consul_client::ConsulClient;
 use super::ownership::{ConsulData, session_for_consul};
 use crate::api::HttpApi;
 use crate::auth::request_token::{TOKEN, sent_token};
+use crate::endpoints::kv;
 use crate::request::call::parse_bool;
 use crate::request::error::ApiError;
 use crate::request::options::ReadOptions;
@@ -55,6 +56,11 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum size of a Consul response that is buffered for inspection.
 const INSPECTED_BYTES_MAX: usize = 4 << 20;
 
+fn unavailable() -> ApiError {
+    let text = "this is not available while Consul owns the data; nothing was changed. It works again after `weft migrate bridge -finish`";
+    ApiError::new(StatusCode::CONFLICT, "migration.unavailable", text)
+}
+
 /// A request to a server while Consul owns the data.
 pub(crate) struct MigrationRequest<'a> {
     pub(crate) api: &'a HttpApi,
@@ -77,12 +83,7 @@ impl MigrationRequest<'_> {
             return Ok(ForwardOutcome::BelongsHere(body));
         }
         if data == ConsulData::Unavailable || self.has_option("wait-for-proxies") {
-            let text = "this is not available while Consul owns the data; nothing was changed. It works again after `weft migrate bridge -finish`";
-            return Err(ApiError::new(
-                StatusCode::CONFLICT,
-                "migration.unavailable",
-                text,
-            ));
+            return Err(unavailable());
         }
         self.check_not_revoked()?;
         let limits = self.api.limits();
@@ -91,6 +92,9 @@ impl MigrationRequest<'_> {
             .max(limits.kv_max_value_bytes)
             .max(limits.txn_max_bytes);
         let body = self.api.read_whole(body, bytes_max).await?;
+        if !self.is_read() && self.needs_weft(&body) {
+            return Err(unavailable());
+        }
         let name = percent_decode(self.route.raw_name(self.head.uri.path()).as_bytes())
             .unwrap_or_default();
         let requires_consul = self.is_read() && self.names_cluster(CONSUL);
@@ -136,6 +140,21 @@ impl MigrationRequest<'_> {
                 "ACL not found",
             )),
             None => Ok(()),
+        }
+    }
+
+    /// Returns `true` if the request involves the TTL or the history of a key, which Consul would ignore.
+    fn needs_weft(&self, body: &[u8]) -> bool {
+        match self.route.path {
+            "/v1/kv/" => kv::needs_weft(self.query),
+            "/v1/txn" => decode::parse(body)
+                .and_then(|body| txn::ops(&body))
+                .is_ok_and(|ops| {
+                    v1::Txn { ops }
+                        .key_commands()
+                        .any(|command| command.uses_ttl() || command.purge)
+                }),
+            _ => false,
         }
     }
 

@@ -67,10 +67,17 @@ pub(crate) struct ReadPass<'a> {
     pub(crate) trace: &'a ReadTrace,
     /// Changes on every snapshot restore. Indexes from different epochs are not comparable.
     pub(crate) restore_epoch: u64,
+    /// The data that the previous evaluation read has not changed up to this catalog index. 0 if that is unknown.
+    pub(crate) unchanged_until: u64,
     since: Option<u64>,
 }
 
 impl ReadPass<'_> {
+    /// Returns the client's index if the query can continue to wait, or `None` if this evaluation must respond.
+    pub(crate) const fn waiting_for_index(&self) -> Option<u64> {
+        self.since
+    }
+
     /// Returns `true` if a response at `index` will be sent. When this returns `false`, the caller can skip building
     /// the body.
     pub(crate) fn wants(&self, index: u64) -> bool {
@@ -178,7 +185,13 @@ async fn run_read(
     let (found, waited) = if options.index == 0 {
         let state = state_source.state();
         let trace = ReadTrace::off();
-        let found = evaluate_read(&state, state_source.peer(call), None, &trace, &read_fn);
+        let found = evaluate_read(
+            &state,
+            state_source.peer(call),
+            WaitProgress::default(),
+            &trace,
+            &read_fn,
+        );
         (found, false)
     } else {
         let _slot = api
@@ -201,7 +214,7 @@ async fn run_read(
         let found = evaluate_read(
             &state_source.state(),
             state_source.peer(call),
-            None,
+            WaitProgress::default(),
             &ReadTrace::off(),
             &read_fn,
         );
@@ -234,7 +247,7 @@ fn read_by_lease(
     let found = evaluate_read(
         &backend.state(),
         call.peer(),
-        None,
+        WaitProgress::default(),
         &ReadTrace::off(),
         read_fn,
     );
@@ -246,7 +259,7 @@ fn read_by_lease(
 fn evaluate_read(
     state: &CatalogState,
     peer: Option<&str>,
-    since: Option<u64>,
+    progress: WaitProgress,
     trace: &ReadTrace,
     read_fn: &ReadQuery<'_>,
 ) -> ReadResult {
@@ -257,8 +270,16 @@ fn evaluate_read(
         state: source,
         trace,
         restore_epoch: state.restore_epoch(),
-        since,
+        unchanged_until: progress.unchanged_until,
+        since: progress.since,
     })
+}
+
+/// The fields of [`ReadPass`] that only a blocking query sets.
+#[derive(Clone, Copy, Default)]
+struct WaitProgress {
+    since: Option<u64>,
+    unchanged_until: u64,
 }
 
 /// Source of the state for a read: the backend or a cached view.
@@ -440,6 +461,8 @@ struct BlockingWait<'a> {
     is_current: bool,
     /// True if the client's index is higher than the response's index.
     is_ahead: bool,
+    /// See [`ReadPass::unchanged_until`].
+    unchanged_until: u64,
 }
 
 /// Outcome of sleeping or of waiting for the state to catch up.
@@ -465,6 +488,7 @@ impl<'a> BlockingWait<'a> {
             first_body: None,
             is_current,
             is_ahead: false,
+            unchanged_until: 0,
         }
     }
 
@@ -513,7 +537,11 @@ impl<'a> BlockingWait<'a> {
         }
         let trace = ReadTrace::on();
         let peer = self.source.peer(self.call);
-        let found = evaluate_read(&state, peer, Some(self.index), &trace, read_fn);
+        let progress = WaitProgress {
+            since: Some(self.index),
+            unchanged_until: self.unchanged_until,
+        };
+        let found = evaluate_read(&state, peer, progress, &trace, read_fn);
         self.is_ahead = found.index.max(1) < self.index;
         (trace.into_topics(), self.is_newer(&found).then_some(found))
     }
@@ -548,21 +576,27 @@ impl<'a> BlockingWait<'a> {
         }
     }
 
-    async fn sleep(&mut self, watch: TopicWatch) -> WaitOutcome {
+    async fn sleep(&mut self, mut watch: TopicWatch) -> WaitOutcome {
         let stopping = self.call.api.stopping.cancelled();
-        tokio::select! {
+        let outcome = tokio::select! {
             biased;
-            () = watch => WaitOutcome::Changed,
+            () = &mut watch => WaitOutcome::Changed,
             () = &mut self.deadline => WaitOutcome::Ended,
             () = stopping => WaitOutcome::Ended,
-        }
+        };
+        self.unchanged_until = watch.unchanged_until();
+        outcome
     }
 
     /// Builds the final response at the end of the wait, with the full body even if nothing has changed.
     fn evaluate_at_end(&self, read_fn: &ReadQuery<'_>) -> ReadResult {
         let state = self.source.state();
         let peer = self.source.peer(self.call);
-        evaluate_read(&state, peer, None, &ReadTrace::off(), read_fn)
+        let progress = WaitProgress {
+            since: None,
+            unchanged_until: self.unchanged_until,
+        };
+        evaluate_read(&state, peer, progress, &ReadTrace::off(), read_fn)
     }
 }
 

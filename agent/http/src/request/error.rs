@@ -60,6 +60,14 @@ impl ApiError {
         Self::new(invalid_request_status(&reason), reason, text)
     }
 
+    /// Returns the error for a parameter that would narrow a write, but that the write does not support.
+    pub(crate) fn unsupported_on_write(parameter: &str) -> Self {
+        let text = format!(
+            "?{parameter} cannot be used with this write, so nothing was changed: remove the parameter"
+        );
+        Self::bad_request("http.query.unsupported", text)
+    }
+
     pub(crate) fn not_found(reason: &'static str, text: impl Into<Cow<'static, str>>) -> Self {
         Self::new(StatusCode::NOT_FOUND, reason, text)
     }

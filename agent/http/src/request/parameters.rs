@@ -77,6 +77,18 @@ pub(crate) const FILTERED: &[&str] = &[
     "filter",
 ];
 
+pub(crate) const CONFIG_READ: &[&str] = &[
+    "index",
+    "wait",
+    "stale",
+    "consistent",
+    "leader",
+    "max_stale",
+    "filter",
+    "history",
+    "undo",
+];
+
 pub(crate) const ROOTS: &[&str] = &[
     "index",
     "wait",

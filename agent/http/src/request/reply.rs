@@ -179,6 +179,17 @@ impl ApiReply {
         self
     }
 
+    /// Names the parameters that were honoured. Consul and older versions ignore unknown parameters, so a client cannot
+    /// infer this from the status. Adds no header if `names` is empty.
+    pub(crate) fn applied(self, names: &[&str]) -> Self {
+        match HeaderValue::from_str(&names.join(", ")) {
+            Ok(value) if !names.is_empty() => {
+                self.with(HeaderName::from_static(weft_api::APPLIED_HEADER), value)
+            }
+            _ => self,
+        }
+    }
+
     /// Sets the `X-Consul-Index` header, and the `X-Cache` header to `HIT` or `MISS`.
     pub(crate) fn indexed(self, index: u64, was_known: bool) -> Self {
         let hit = if was_known { "HIT" } else { "MISS" };

@@ -109,6 +109,7 @@ impl HttpApi {
         headers.map_or(Ok(()), check_scope_headers)?;
         let query = head.uri.query().map(Self::parse_parameters).transpose()?;
         let query = query.unwrap_or_default();
+        refuse_narrowing_parameters(route, &query)?;
         let namespace = RequestedNamespace::parse(route, &query, headers)?;
         Ok((query, namespace))
     }
@@ -181,6 +182,20 @@ impl HttpApi {
         let now = self.deps.clock.monotonic();
         self.enforce_rate_limit(self.rates.count_forwarded(now), client)
     }
+}
+
+/// Rejects a write with a parameter that selects a part of the data, unless the route supports that parameter. Ignoring
+/// `limit` in `DELETE ?recurse&limit=1` would delete more than the client intends.
+fn refuse_narrowing_parameters(route: &ApiRoute, query: &QueryString) -> Result<(), ApiError> {
+    const NARROWING: [&str; 5] = ["limit", "per_page", "next_token", "since", "version"];
+    if route.method == Method::GET {
+        return Ok(());
+    }
+    let is_ignored = |name: &&str| query.has(name) && !route.parameters.contains(name);
+    NARROWING
+        .into_iter()
+        .find(is_ignored)
+        .map_or(Ok(()), |name| Err(ApiError::unsupported_on_write(name)))
 }
 
 /// Returns the name of a malformed query parameter for the error message. The value is omitted, because it may be a

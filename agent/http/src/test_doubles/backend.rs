@@ -65,8 +65,10 @@ impl TestBackend {
             .apply(LogIndex(index - 1), &stamped)
             .expect("a test writes known commands");
         let (state, touched) = guard.0.publish();
+        let published = state.index().get();
         self.state.store(state);
         self.hub.publish(&touched);
+        self.hub.mark_notified(published);
         outcome
     }
 

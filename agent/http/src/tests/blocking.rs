@@ -223,6 +223,7 @@ async fn lease_read_is_retried_when_lease_is_lost_during_read() {
     let command = v1::KvCommand {
         verb: v1::KvVerb::Set.into(),
         entry: Some(entry),
+        ..v1::KvCommand::default()
     };
     *backend.overtaking.lock() = Some(v1::stamped::Command::Kv(command));
     assert_eq!(world.get("/v1/kv/a").await.json()[0]["Value"], "Mg==");
@@ -245,6 +246,7 @@ async fn blocking_query_does_not_miss_concurrent_writes() {
             let command = v1::KvCommand {
                 verb: v1::KvVerb::Set.into(),
                 entry: Some(entry),
+                ..v1::KvCommand::default()
             };
             backend.apply(v1::stamped::Command::Kv(command));
         }

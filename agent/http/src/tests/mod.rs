@@ -14,6 +14,7 @@ mod corpora;
 mod discovery_chain;
 mod event;
 mod explain;
+mod history;
 mod kv;
 mod mesh;
 mod namespaces;

@@ -75,6 +75,7 @@ pub(super) fn of(kind: Kind) -> &'static [SettingRow] {
         Kind::InlineCertificate | Kind::FileSystemCertificate => CERTIFICATE,
         Kind::Canary => CANARY,
         Kind::AcmeCertificate => ACME_CERTIFICATE,
+        Kind::KeyHistory => KEY_HISTORY,
     }
 }
 
@@ -479,6 +480,7 @@ const TCP_ROUTE: &[SettingRow] = &[
 ];
 
 const CERTIFICATE: &[SettingRow] = &[applied("Certificate PrivateKey Meta")];
+const KEY_HISTORY: &[SettingRow] = &[applied("Prefix MaxVersions MaxAge Disabled Meta")];
 const ACME_CERTIFICATE: &[SettingRow] = &[
     applied("Hostnames Directory Contacts Profile DirectoryCAFile DirectoryCA Status Meta"),
     applied("KeyID HMACKey").within("EAB"),

@@ -50,6 +50,7 @@ pub fn kv(rng: &mut CommandRng) -> v1::KvCommand {
     v1::KvCommand {
         verb,
         entry: Some(key(rng)),
+        ..v1::KvCommand::default()
     }
 }
 
@@ -152,6 +153,7 @@ pub fn txn(rng: &mut CommandRng) -> v1::Txn {
             _ => Op::Kv(v1::KvCommand {
                 verb: 1 + i32::try_from(rng.roll(13)).unwrap(),
                 entry: Some(key(rng)),
+                ..v1::KvCommand::default()
             }),
         };
         v1::TxnOp { op: Some(op) }

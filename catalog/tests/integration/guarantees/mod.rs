@@ -1,5 +1,8 @@
 //! Tests for the guarantees that the catalog provides to its callers, one test per guarantee.
 
+mod history;
+mod key_reads;
+mod key_ttls;
 mod restore;
 mod sessions;
 mod watches;
@@ -100,6 +103,40 @@ impl Log {
             .map(|row| row.session.clone())
     }
 
+    /// Replaces the state with the archive `bytes`, as an operator's restore does.
+    fn restore_from(&mut self, bytes: &[u8]) -> outcome::Result {
+        use sha2::Digest as _;
+        let restore_id = || "restore".to_owned();
+        self.run(Command::RestoreBegin(v1::RestoreBegin {
+            restore_id: restore_id(),
+            size_bytes: bytes.len() as u64,
+            sha256: hex::encode(sha2::Sha256::digest(bytes)),
+        }));
+        self.run(Command::RestoreChunk(v1::RestoreChunk {
+            restore_id: restore_id(),
+            offset: 0,
+            data: bytes.to_vec().into(),
+        }));
+        self.run(Command::RestoreCommit(v1::RestoreCommit {
+            restore_id: restore_id(),
+            ..v1::RestoreCommit::default()
+        }))
+    }
+
+    /// Creates a log of a cluster that supports TTLs and history.
+    fn finalized() -> Self {
+        let mut log = Self::new();
+        log.run(Command::ClusterVersion(v1::ClusterVersion {
+            version: weft_catalog::KEY_FEATURES_MIN_VERSION,
+        }));
+        log
+    }
+
+    /// Replaces the catalog with one that is read from its snapshot, as a restart does.
+    fn restart(&mut self) {
+        self.catalog = Catalog::read_snapshot(&mut self.bytes().as_slice()).unwrap();
+    }
+
     fn bytes(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         snapshot::write(self.catalog.state(), &mut bytes).unwrap();
@@ -120,6 +157,7 @@ fn kv(verb: KvVerb, key: &str, value: &str, session: &str, modify_index: u64) ->
     v1::KvCommand {
         verb: verb.into(),
         entry: Some(entry),
+        ..v1::KvCommand::default()
     }
 }
 

@@ -110,6 +110,7 @@ async fn put(server: &Server, value: &str) {
             value: Bytes::copy_from_slice(value.as_bytes()),
             ..v1::KvEntry::default()
         }),
+        ..v1::KvCommand::default()
     };
     server.write(Command::Kv(put)).await.unwrap();
 }

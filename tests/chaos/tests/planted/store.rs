@@ -160,6 +160,9 @@ impl PlantedStore {
             }
             KvRequest::Put { .. } => (true, holder),
             KvRequest::EndSession { .. } => unreachable!("these clients keep their sessions"),
+            KvRequest::PutWithTtl { .. } | KvRequest::Renew | KvRequest::Rollback { .. } => {
+                unreachable!("this store has neither TTLs nor a history")
+            }
             KvRequest::Cas { index, .. } => (self.cas_is_met(key, index, start), holder),
             KvRequest::Acquire { session, .. } => {
                 let is_free = holder.is_none_or(|holder| holder == session);

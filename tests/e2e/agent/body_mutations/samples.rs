@@ -88,7 +88,7 @@ pub(super) const SAMPLES: &[BodySample] = &[
     sample("PUT /v1/catalog/deregister", "",
         r#"{"Node":"gone","Address":"10.1.0.1","Datacenter":"dc1","ServiceID":"a","CheckID":"","Namespace":"default"}"#),
     sample("PUT /v1/txn", "",
-        r#"[{"KV":{"Verb":"set","Key":"a","Value":"aGVs\nbG8=","Flags":1,"Index":0,"Session":""}},
+        r#"[{"KV":{"Verb":"set","Key":"a","Value":"aGVs\nbG8=","Flags":1,"Index":0,"Session":"","TTL":"1h","Purge":false}},
         {"Node":{"Verb":"set","Node":{"Node":"txn","Address":"10.1.0.3","Meta":{"rack":"a"},"ModifyIndex":0}}},
         {"Service":{"Verb":"set","Node":"txn","Service":{"ID":"t","Service":"t","Port":80,"Proxy":{"Mode":""}}}},
         {"Check":{"Verb":"set","Check":{"Node":"txn","CheckID":"t","Name":"t","Status":"passing"}}}]"#),

@@ -10,6 +10,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::time::sleep;
 use weft_catalog::CatalogState;
+use weft_chaos::history::UNMET_CONDITIONS;
 use weft_proto::v1;
 use weft_proto::v1::outcome;
 use weft_proto::v1::stamped::Command;
@@ -120,12 +121,29 @@ impl ClusterClient {
         verb: KvVerb,
         entry: KvEntry,
     ) -> Result<bool, UnansweredWrite> {
+        self.write_key_with_ttl(verb, entry, Duration::ZERO).await
+    }
+
+    /// Like [`Self::write_key`], but with a TTL unless `ttl` is zero.
+    pub(super) async fn write_key_with_ttl(
+        &mut self,
+        verb: KvVerb,
+        entry: KvEntry,
+        ttl: Duration,
+    ) -> Result<bool, UnansweredWrite> {
         let command = KvCommand {
             verb: verb.into(),
+            ttl_millis: u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX),
             entry: Some(entry),
+            ..KvCommand::default()
         };
         match self.write(Command::Kv(command)).await? {
             outcome::Result::Applied(is_met) => Ok(is_met),
+            outcome::Result::Refusal(refusal)
+                if UNMET_CONDITIONS.contains(&refusal.reason.as_str()) =>
+            {
+                Ok(false)
+            }
             _ => Err(UnansweredWrite::Refused),
         }
     }
@@ -152,6 +170,17 @@ impl ClusterClient {
                 Some(server.catalog.state())
             });
         found.await.ok().flatten()
+    }
+
+    /// Reads the catalog state of a random server, which may be outdated. Returns `None` if the read fails.
+    pub(super) async fn read_stale_state(&mut self) -> Option<Arc<CatalogState>> {
+        let to = self.network.random_server(&mut self.rng);
+        let found = self
+            .network
+            .call(self.machine, to, REPLY_LIMIT, |server| async move {
+                server.catalog.state()
+            });
+        found.await.ok()
     }
 
     /// Performs a linearizable read of a key, either on a random server or as a lease read on the leader. Returns

@@ -8,6 +8,8 @@ mod agents;
 mod client;
 mod faults;
 mod gossip;
+mod key_readers;
+mod key_scenario;
 mod links;
 mod locks;
 mod log;
@@ -21,6 +23,7 @@ mod stream;
 mod workload;
 
 pub use faults::FaultCounts;
+pub use key_scenario::{KeyScenarioReport, run_key_scenario};
 pub use outages::{Outage, survive};
 pub use run::{ClusterReport, run};
 pub use seeds::run_seeds;

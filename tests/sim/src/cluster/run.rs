@@ -21,7 +21,9 @@ use super::locks::{SESSION_NODE, check_mutual_exclusion, create_session, use_loc
 use super::members::{WantedServers, reconcile_members};
 use super::network::SimulatedNetwork;
 use super::server::{ServerDisk, SimulatedServer, peer, server_tags};
-use super::workload::{SimulatedOperations, key_name, record_of, session_name, use_keys};
+use super::workload::{
+    SimulatedOperations, enable_history, key_name, record_of, session_name, use_keys,
+};
 use crate::agent;
 
 /// Initial number of servers.
@@ -31,7 +33,7 @@ const KEY_CLIENTS: u64 = 3;
 pub(super) const CLIENTS: u64 = KEY_CLIENTS + 2;
 const AGENTS: u64 = 3;
 /// Maximum number of attempts for each setup write, before faults start.
-const ATTEMPTS_MAX: usize = 100;
+pub(super) const ATTEMPTS_MAX: usize = 100;
 /// Time allowed for the servers to converge after the last fault.
 const AGREEMENT_LIMIT: Duration = Duration::from_secs(60);
 /// Maximum number of states that the linearizability search visits per key.
@@ -48,6 +50,9 @@ pub struct ClusterReport {
     pub commits: u64,
     /// Number of KV reads and writes that were checked.
     pub operations: u64,
+    /// Number of renewals and rollbacks that succeeded.
+    pub renewals: u64,
+    pub rollbacks: u64,
     /// Number of times that a client held a lock.
     pub lock_holds: u64,
     /// Number of keys for which the linearizability search reached its limit.
@@ -129,6 +134,9 @@ impl ClusterRun {
 
     async fn run(mut self, time: Duration) -> Result<ClusterReport, String> {
         let process = self.boot().await?;
+        self.client(CLIENTS_FROM)
+            .write_until_done(&enable_history()?, ATTEMPTS_MAX)
+            .await?;
         let end = Instant::now() + time;
         let begun = self.begun;
         let mut users = Vec::new();
@@ -287,6 +295,11 @@ impl ClusterRun {
     fn check_keys(&mut self, operations: SimulatedOperations) -> Result<(), String> {
         let mut keys: BTreeMap<u64, Vec<KvOperation>> = BTreeMap::new();
         for (key, operation) in operations {
+            if operation.outcome == KvOutcome::Written(true) {
+                self.report.renewals += u64::from(operation.request == KvRequest::Renew);
+                self.report.rollbacks +=
+                    u64::from(matches!(operation.request, KvRequest::Rollback { .. }));
+            }
             keys.entry(key).or_default().push(operation);
         }
         let Some((_, server)) = self.network.servers().pop() else {

@@ -1,4 +1,4 @@
-//! A client that reads, writes and locks keys shared with other clients.
+//! A client that reads, writes, locks, renews and rolls back keys shared with other clients.
 //!
 //! Chooses keys and requests and records their results. The histories are checked by `weft-chaos`.
 
@@ -7,8 +7,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use rand::RngExt;
 use tokio::time::{Instant, sleep};
+use weft_catalog::ReadTrace;
+use weft_catalog::config_entry::ParsedConfigEntry;
 use weft_chaos::history::{KvOperation, KvOutcome, KvRecord, KvRequest};
-use weft_proto::v1::{KvEntry, KvVerb};
+use weft_proto::v1::stamped::Command;
+use weft_proto::v1::{ConfigEntryCommand, ConfigEntryVerb, KvEntry, KvVerb};
 
 use super::client::{CLIENTS_FROM, ClusterClient, UnansweredWrite};
 
@@ -17,6 +20,8 @@ const KEYS_AT_ONCE: u64 = 3;
 /// Interval after which clients move on to new keys. Bounds the length of each key's history, and thus the cost of
 /// checking it.
 const KEY_ROTATION_INTERVAL: Duration = Duration::from_secs(4);
+/// Short enough that many keys expire while clients still use them.
+const KEY_TTL: Duration = Duration::from_millis(300);
 /// Size of each client's value range. A value is the client's number times this constant, plus a per-client counter.
 const VALUES_PER_CLIENT: u64 = 1 << 32;
 
@@ -30,6 +35,17 @@ pub(super) fn key_name(key: u64) -> Bytes {
 /// Returns the ID of a client's session, which lasts for the whole run.
 pub(super) fn session_name(client: impl std::fmt::Display) -> String {
     format!("client-{client}")
+}
+
+/// Builds the command that makes the servers keep the history of all keys.
+pub(super) fn enable_history() -> Result<Command, String> {
+    let entry =
+        serde_json::json!({"Kind": "kv-history", "Name": "all", "Prefix": "", "MaxVersions": 3});
+    let entry = ParsedConfigEntry::parse(&entry).map_err(|error| error.to_string())?;
+    Ok(Command::ConfigEntry(ConfigEntryCommand {
+        verb: ConfigEntryVerb::Set.into(),
+        entry: Some(entry.row()),
+    }))
 }
 
 /// Converts a KV entry to a history record.
@@ -60,7 +76,7 @@ pub(super) async fn use_keys(
     while Instant::now() < end {
         let start = begun.elapsed();
         let key = user.choose_key(start);
-        let request = user.choose_request(key);
+        let request = user.choose_request(key).await;
         let outcome = user.execute(key, request).await;
         if let KvOutcome::Read(record) = outcome {
             user.last_read = (key, record.map_or(0, |record| record.index));
@@ -99,7 +115,7 @@ impl KeyUser {
         }
     }
 
-    fn choose_request(&mut self, key: u64) -> KvRequest {
+    async fn choose_request(&mut self, key: u64) -> KvRequest {
         let value = self.next_value;
         let session = self.number;
         self.next_value += 1;
@@ -107,7 +123,13 @@ impl KeyUser {
             (last, index) if last == key => index,
             _ => 0,
         };
-        match self.client.rng.random_range(0..20) {
+        match self.client.rng.random_range(0..25) {
+            20..22 => KvRequest::PutWithTtl {
+                value,
+                ttl: KEY_TTL,
+            },
+            22 => KvRequest::Renew,
+            23..25 => self.plan_rollback(key).await.unwrap_or(KvRequest::Get),
             0..9 => KvRequest::Get,
             9..13 => KvRequest::Put { value },
             13..16 => KvRequest::Cas { value, index },
@@ -117,12 +139,32 @@ impl KeyUser {
         }
     }
 
+    /// Reads the history of a key, and returns the request that restores the previous value, if there is such a value.
+    async fn plan_rollback(&mut self, key: u64) -> Option<KvRequest> {
+        let state = self.client.read_state().await?;
+        let trace = ReadTrace::off();
+        let reader = state.read(&trace);
+        let key = key_name(key);
+        let versions = reader.kv_history(&key);
+        Some(KvRequest::Rollback {
+            value: std::str::from_utf8(&versions.get(1)?.value)
+                .ok()?
+                .parse()
+                .ok()?,
+            index: reader
+                .kv_get(&key)
+                .rows
+                .map_or(0, |entry| entry.modify_index),
+        })
+    }
+
     async fn execute(&mut self, key: u64, request: KvRequest) -> KvOutcome {
         let mut entry = KvEntry {
             key: key_name(key),
             value: Bytes::from(request.value().unwrap_or_default().to_string()),
             ..KvEntry::default()
         };
+        let mut ttl = Duration::ZERO;
         let verb = match request {
             KvRequest::Get => {
                 return match self.client.read_key(entry.key).await {
@@ -133,7 +175,12 @@ impl KeyUser {
             KvRequest::EndSession { .. } => unreachable!("these clients keep their sessions"),
             KvRequest::Put { .. } => KvVerb::Set,
             KvRequest::Delete => KvVerb::Delete,
-            KvRequest::Cas { index, .. } => {
+            KvRequest::PutWithTtl { ttl: given, .. } => {
+                ttl = given;
+                KvVerb::Set
+            }
+            KvRequest::Renew => KvVerb::Renew,
+            KvRequest::Cas { index, .. } | KvRequest::Rollback { index, .. } => {
                 entry.modify_index = index;
                 KvVerb::Cas
             }
@@ -146,7 +193,7 @@ impl KeyUser {
                 KvVerb::Unlock
             }
         };
-        match self.client.write_key(verb, entry).await {
+        match self.client.write_key_with_ttl(verb, entry, ttl).await {
             Ok(is_done) => KvOutcome::Written(is_done),
             Err(UnansweredWrite::Unknown) => KvOutcome::Unknown,
             Err(UnansweredWrite::Refused) => KvOutcome::Refused,

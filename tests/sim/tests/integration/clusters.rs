@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use weft_sim::cluster::{FaultCounts, Outage, run, run_seeds, survive};
+use weft_sim::cluster::{
+    FaultCounts, KeyScenarioReport, Outage, run, run_key_scenario, run_seeds, survive,
+};
 
 const TIME: Duration = Duration::from_secs(10);
 
@@ -19,6 +21,8 @@ fn cluster_invariants_hold_and_runs_are_deterministic() {
     let mut faults = FaultCounts::default();
     let mut commits = 0;
     let mut lock_holds = 0;
+    let mut renewals = 0;
+    let mut rollbacks = 0;
     let results = results.into_inner().unwrap();
     for (seed, result) in &results {
         match result {
@@ -26,6 +30,8 @@ fn cluster_invariants_hold_and_runs_are_deterministic() {
                 faults += report.faults;
                 commits += report.commits;
                 lock_holds += report.lock_holds;
+                renewals += report.renewals;
+                rollbacks += report.rollbacks;
             }
             Err(why) => failures.push(format!(
                 "{why}\n  replay: weft-sim world --seeds {seed}..{} --seconds {}",
@@ -39,8 +45,40 @@ fn cluster_invariants_hold_and_runs_are_deterministic() {
     // Make sure that the clients made progress, or the checks would pass vacuously.
     assert!(commits > 100 * seeds, "{commits} commits");
     assert!(lock_holds > seeds, "{lock_holds} locks");
+    assert!(
+        renewals > 0 && rollbacks > seeds,
+        "{renewals} renewals, {rollbacks} rollbacks"
+    );
     for seed in 0..2 {
         assert_eq!(run(seed, TIME), results[&seed], "seed {seed}");
+    }
+}
+
+#[test]
+fn watches_pages_and_ttls_survive_elections_reaping_and_restores() {
+    let seeds = u64::from(weft_harness::times(4, 200));
+    let run =
+        |seed| run_key_scenario(seed, 3 * TIME).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
+    let reports: Vec<_> = (0..seeds).map(run).collect();
+    let total = |count: fn(&KeyScenarioReport) -> u64| reports.iter().map(count).sum::<u64>();
+    // Make sure that every situation occurred, or the checks would pass vacuously.
+    for (what, count) in [
+        (
+            "updates with deletions",
+            total(|report| report.updates_with_deletions),
+        ),
+        ("resets", total(|report| report.resets)),
+        (
+            "listings with changes",
+            total(|report| report.listings_with_changes),
+        ),
+        ("expiries", total(|report| report.expiries)),
+        ("restores", total(|report| report.restores)),
+        ("reaps", total(|report| report.reaps)),
+        ("elections", total(|report| report.terms.saturating_sub(1))),
+    ] {
+        println!("{count} {what}");
+        assert!(count >= seeds / 2, "{count} {what}");
     }
 }
 

@@ -20,6 +20,7 @@ use weft_proto::service_name::{ServiceName, WILDCARD, key_in};
 use weft_proto::v1::{self, ConfigEntryVerb, stamped::Command};
 
 use super::config_plan::{self, PlannedChange};
+use super::entry_history;
 use super::host_entries::{check_route, is_host_entry, owning_service};
 use super::proxy_wait::{ConcernedProxies, ProxyWait};
 use crate::endpoints::operator::upgrade::require_enforcement;
@@ -265,11 +266,15 @@ pub(crate) async fn get(call: ApiCall) -> Result<ApiReply, ApiError> {
             )
         })
     };
+    entry_history::check_parameters(&call, &tail, name.is_some() && kind != BOUND_API_GATEWAY)?;
     match name {
         Some(name) if kind == BOUND_API_GATEWAY => {
             bound_api_gateway(&call, &entry_key(call.namespace(), Kind::ApiGateway, name)?).await
         }
         Some(name) => one(&call, parsed(kind)?, name).await,
+        None if call.query.has("undo") => {
+            Box::pin(entry_history::undo(&call, &|entry| may_see(&call, entry))).await
+        }
         None if kind.is_empty() => list(&call, Kind::ALL).await,
         None if kind == BOUND_API_GATEWAY => bound_api_gateways(&call).await,
         None => list(&call, &[parsed(kind)?]).await,
@@ -288,6 +293,10 @@ async fn one(call: &ApiCall, kind: Kind, name: &str) -> Result<ApiReply, ApiErro
     for resource in read_resources(call, kind, &qualified) {
         call.guard
             .require(resource, qualified.as_bytes(), AclAccess::Read)?;
+    }
+    if call.query.has("history") {
+        let namespace = ServiceName::parse(&qualified).namespace();
+        return Box::pin(entry_history::versions(call, kind, name, namespace)).await;
     }
     read(call, ReadFeatures::PLAIN, |pass| {
         let answer = pass.reader.config_entry(kind, name);
@@ -454,6 +463,12 @@ pub(super) fn may_see(call: &ApiCall, entry: &ParsedConfigEntry) -> bool {
 
 pub(crate) async fn delete(call: ApiCall) -> Result<ApiReply, ApiError> {
     let is_dry_run = config_plan::is_requested(&call)?;
+    if let Some(name) = ["history", "purge"]
+        .into_iter()
+        .find(|name| call.query.has(name))
+    {
+        return Err(ApiError::unsupported_on_write(name));
+    }
     let tail = call.path_name()?;
     let missing = || {
         let text = "Must provide both a kind and name to delete";

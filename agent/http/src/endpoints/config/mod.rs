@@ -5,6 +5,7 @@ pub(crate) mod config_entry;
 pub(crate) mod config_plan;
 pub(crate) mod config_txn;
 pub(crate) mod discovery_chain;
+mod entry_history;
 mod gateway_problems;
 mod host_entries;
 pub(crate) mod merge_central_config;

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use weft_catalog::acl::{AclAccess, AclResource};
+use weft_catalog::acl::AclAccess;
 use weft_catalog::config_entry::Kind;
 use weft_catalog::{ReadTrace, StateReader};
 use weft_cluster::{CatalogChange, ChangeQuery, ChangedKind};
@@ -14,6 +14,7 @@ use weft_proto::service_name::{WILDCARD, is_default};
 
 use super::{invalid, number, observer};
 use crate::auth::change_visibility::{is_change_readable, service_of};
+use crate::endpoints::version_origin::token_description;
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::namespace::may_see_namespace;
@@ -147,7 +148,8 @@ fn write_change(
         json.key("Name").string(&shown_name(change));
         json.key("Node").string(&change.node);
         json.key("AccessorID").string(&change.accessor);
-        json.key("Who").string(author(call, reader, change));
+        json.key("Who")
+            .string(token_description(call, reader, &change.accessor));
         json.key("Summary").string(&change.summary);
         for (name, record) in [("Before", &change.before), ("After", &change.after)] {
             if record.is_empty() {
@@ -157,15 +159,4 @@ fn write_change(
             }
         }
     });
-}
-
-/// Returns the description of the token that made the change, or an empty string if the caller lacks `acl:read`.
-fn author<'s>(call: &ApiCall, reader: StateReader<'s>, change: &CatalogChange) -> &'s str {
-    let may_read = call.guard.allows(AclResource::Acl, b"", AclAccess::Read);
-    let token = if may_read && !change.accessor.is_empty() {
-        reader.acl_token(&change.accessor).rows
-    } else {
-        None
-    };
-    token.map_or("", |token| token.description.as_str())
 }

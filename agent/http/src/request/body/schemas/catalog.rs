@@ -140,7 +140,9 @@ pub(crate) static OPERATION: BodySchema = BodySchema {
 };
 
 static KEY_OPERATION: BodySchema = BodySchema {
-    values: &["Verb", "Key", "Value", "Flags", "Index", "Session"],
+    values: &[
+        "Verb", "Key", "Value", "Flags", "Index", "Session", "TTL", "Purge",
+    ],
     includes: &[&SCOPE],
     ..BodySchema::EMPTY
 };

@@ -1,5 +1,8 @@
 //! Tests for the KV, session and transaction endpoints.
 
+mod changes;
+mod ttls_and_pages;
+
 use weft_proto::v1::{self, stamped::Command};
 
 use super::world::World;

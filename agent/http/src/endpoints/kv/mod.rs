@@ -1,17 +1,27 @@
-//! Handlers for `/v1/kv/:key`: reads (single key, raw, recurse and keys) and writes.
+//! Handlers for `/v1/kv/:key`: this module has Consul's reads (single key, raw, recurse and keys). The submodules have
+//! the writes, and the reads that only weft offers.
 //!
 //! Keys are treated as opaque, except that keys that Consul rejects are also rejected here.
 //!
 //! See the Consul HTTP API docs, "KV Store".
 
+mod changes;
+mod history;
+mod pages;
+mod parameters;
+mod write;
+
 use bytes::Bytes;
 use http::StatusCode;
 use http::header::{CONTENT_SECURITY_POLICY, HeaderName, HeaderValue, X_CONTENT_TYPE_OPTIONS};
-use weft_catalog::IndexedResult;
 use weft_catalog::acl::{AclAccess, AclResource};
+use weft_catalog::{IndexedResult, StateReader};
 use weft_proto::json::{JsonWriter, records};
-use weft_proto::v1::{self, KvVerb};
+use weft_proto::v1;
 
+pub(crate) use self::parameters::needs_weft;
+use self::parameters::{ReadMode, number, separator};
+pub(crate) use self::write::{delete, put};
 use crate::request::blocking::{ReadFeatures, ReadPass, ReadResult, read};
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
@@ -25,18 +35,25 @@ const INDEX_SUM: HeaderName = HeaderName::from_static("x-weft-index-sum");
 
 pub(crate) async fn get(call: ApiCall) -> Result<ApiReply, ApiError> {
     let key = key(&call)?;
-    if call.query.has("keys") {
-        return keys(&call, &key).await;
+    match ReadMode::of(&call.query)? {
+        ReadMode::Keys => keys(&call, &key).await,
+        ReadMode::Entries => list(&call, &key).await,
+        ReadMode::Entry => entry(&call, &key).await,
+        // Box the futures, so that they do not enlarge every blocking query for a key.
+        ReadMode::Page => Box::pin(pages::page(&call, &key)).await,
+        ReadMode::Count => Box::pin(pages::count(&call, &key)).await,
+        ReadMode::Changes => Box::pin(changes::since_index(&call, &key)).await,
+        ReadMode::History => Box::pin(history::versions(&call, &key)).await,
+        ReadMode::Version => Box::pin(history::version(&call, &key)).await,
     }
-    if call.query.has("recurse") {
-        return list(&call, &key).await;
-    }
-    require_name(&key)?;
-    call.guard
-        .require(AclResource::Key, &key, AclAccess::Read)?;
+}
+
+async fn entry(call: &ApiCall, key: &[u8]) -> Result<ApiReply, ApiError> {
+    require_name(key)?;
+    call.guard.require(AclResource::Key, key, AclAccess::Read)?;
     let raw = call.query.has("raw");
-    read(&call, ReadFeatures::PLAIN, |pass| {
-        let answer = pass.reader.kv_get(&key);
+    read(call, ReadFeatures::PLAIN, |pass| {
+        let answer = pass.reader.kv_get(key);
         let index = answer.index.get();
         if !pass.wants(index) {
             return ReadResult::unchanged(index);
@@ -46,7 +63,7 @@ pub(crate) async fn get(call: ApiCall) -> Result<ApiReply, ApiError> {
             match answer.rows {
                 None => missing(),
                 Some(entry) if raw => raw_value(entry.value.clone()),
-                Some(entry) => one(entry),
+                Some(entry) => one(pass.reader, entry),
             },
         )
     })
@@ -57,11 +74,19 @@ fn missing() -> ApiReply {
     ApiReply::empty().status(StatusCode::NOT_FOUND)
 }
 
-fn one(entry: &v1::KvEntry) -> ApiReply {
-    let size = entry.key.len() + entry.value.len() * 4 / 3 + ENTRY_OVERHEAD_BYTES;
-    let mut json = JsonWriter::with_capacity(size);
-    json.array(|json| records::kv(json, entry, true));
+fn one(reader: StateReader<'_>, entry: &v1::KvEntry) -> ApiReply {
+    let mut json = JsonWriter::with_capacity(json_size(entry));
+    json.array(|json| write_entry(json, reader, entry));
     ApiReply::json(json.into_bytes())
+}
+
+fn write_entry(json: &mut JsonWriter, reader: StateReader<'_>, entry: &v1::KvEntry) {
+    records::kv(json, entry, reader.kv_expiry(&entry.key), true);
+}
+
+/// Estimates the size of an entry in a response.
+fn json_size(entry: &v1::KvEntry) -> usize {
+    entry.key.len() + entry.value.len() * 4 / 3 + ENTRY_OVERHEAD_BYTES
 }
 
 /// Returns the raw value. The headers prevent browsers from interpreting user data as HTML.
@@ -86,7 +111,7 @@ async fn list(call: &ApiCall, prefix: &[u8]) -> Result<ApiReply, ApiError> {
     let since = call
         .query
         .has("since")
-        .then(|| number(call, "since"))
+        .then(|| number(&call.query, "since"))
         .transpose()?;
     read(call, ReadFeatures::PLAIN, |pass| {
         let mut answer = pass.reader.kv_list(prefix);
@@ -108,13 +133,11 @@ async fn list(call: &ApiCall, prefix: &[u8]) -> Result<ApiReply, ApiError> {
             answer.rows.retain(|entry| entry.modify_index > since);
             sum
         });
-        let size = answer
-            .rows
-            .iter()
-            .map(|entry| entry.key.len() + entry.value.len() * 4 / 3 + ENTRY_OVERHEAD_BYTES)
-            .sum();
+        let size = answer.rows.iter().map(|entry| json_size(entry)).sum();
         let mut json = JsonWriter::with_capacity(size);
-        json.list(&answer.rows, |json, entry| records::kv(json, entry, true));
+        json.list(&answer.rows, |json, entry| {
+            write_entry(json, pass.reader, entry)
+        });
         let mut reply = ApiReply::json(json.into_bytes());
         if let Some(sum) = index_sum {
             reply = reply.with(INDEX_SUM, HeaderValue::from(sum));
@@ -126,12 +149,7 @@ async fn list(call: &ApiCall, prefix: &[u8]) -> Result<ApiReply, ApiError> {
 
 async fn keys(call: &ApiCall, prefix: &[u8]) -> Result<ApiReply, ApiError> {
     require_list(call, prefix)?;
-    // An early version of Consul misspelled the parameter, and clients still use that name.
-    let separator = call
-        .query
-        .get("separator")
-        .or_else(|| call.query.get("seperator"))
-        .unwrap_or_default();
+    let separator = separator(&call.query);
     read(call, ReadFeatures::PLAIN, |pass| {
         let answer = if call.guard.is_enforced() {
             readable_keys(call, pass, prefix, separator.as_bytes())
@@ -185,73 +203,6 @@ fn readable_keys(
     }
 }
 
-pub(crate) async fn put(mut call: ApiCall) -> Result<ApiReply, ApiError> {
-    let key = key(&call)?;
-    require_name(&key)?;
-    if call.api.config.validate_kv_keys {
-        refuse_rewritten_keys(&key)?;
-    }
-    refuse_conflict(&call, &["cas", "acquire", "release"])?;
-    let mut entry = v1::KvEntry {
-        key: key.into(),
-        flags: number(&call, "flags")?,
-        ..Default::default()
-    };
-    let verb = if call.query.has("cas") {
-        entry.modify_index = number(&call, "cas")?;
-        KvVerb::Cas
-    } else if let Some(session) = call.query.get("acquire") {
-        session.clone_into(&mut entry.session);
-        KvVerb::Lock
-    } else if let Some(session) = call.query.get("release") {
-        session.clone_into(&mut entry.session);
-        KvVerb::Unlock
-    } else {
-        KvVerb::Set
-    };
-    let max = call.api.limits().kv_max_value_bytes;
-    entry.value = call.body(max, "limits.kv_max_value_size").await?;
-    run(&call, verb, entry).await
-}
-
-pub(crate) async fn delete(call: ApiCall) -> Result<ApiReply, ApiError> {
-    let key = key(&call)?;
-    refuse_conflict(&call, &["recurse", "cas"])?;
-    let mut entry = v1::KvEntry {
-        key: key.clone().into(),
-        ..Default::default()
-    };
-    let verb = if call.query.has("recurse") {
-        call.guard
-            .require(AclResource::KeyPrefix, &key, AclAccess::Write)?;
-        KvVerb::DeleteTree
-    } else {
-        require_name(&key)?;
-        call.guard
-            .require(AclResource::Key, &key, AclAccess::Write)?;
-        if call.query.has("cas") {
-            entry.modify_index = number(&call, "cas")?;
-            KvVerb::DeleteCas
-        } else {
-            KvVerb::Delete
-        }
-    };
-    run(&call, verb, entry).await
-}
-
-async fn run(call: &ApiCall, verb: KvVerb, entry: v1::KvEntry) -> Result<ApiReply, ApiError> {
-    let _turn = call.api.writes.keys.turn(entry.value.len()).await?;
-    let command = v1::KvCommand {
-        verb: verb.into(),
-        entry: Some(entry),
-    };
-    let outcome = call.write(v1::stamped::Command::Kv(command)).await?;
-    Ok(ApiReply::json_bool(matches!(
-        outcome.result,
-        Some(v1::outcome::Result::Applied(true))
-    )))
-}
-
 /// Returns the key from the URL path. The key is percent-decoded once and not normalized.
 fn key(call: &ApiCall) -> Result<Vec<u8>, ApiError> {
     let key = call.path_name_bytes()?.into_owned();
@@ -269,47 +220,5 @@ fn require_name(key: &[u8]) -> Result<(), ApiError> {
         Err(ApiError::bad_request("kv.key.missing", "Missing key name"))
     } else {
         Ok(())
-    }
-}
-
-/// Rejects keys that HTTP clients and proxies would normalize, because such keys could never be read back.
-fn refuse_rewritten_keys(key: &[u8]) -> Result<(), ApiError> {
-    if key
-        .split(|byte| *byte == b'/')
-        .any(|segment| segment == b"..")
-    {
-        return Err(ApiError::bad_request(
-            "kv.key.traversal",
-            "Invalid key: it has a \"..\" segment",
-        ));
-    }
-    if key.first() == Some(&b' ') || key.last() == Some(&b' ') {
-        return Err(ApiError::bad_request(
-            "kv.key.spaces",
-            "Invalid key: it begins or ends with a space",
-        ));
-    }
-    Ok(())
-}
-
-fn refuse_conflict(call: &ApiCall, flags: &[&str]) -> Result<(), ApiError> {
-    if flags.iter().filter(|flag| call.query.has(flag)).count() > 1 {
-        return Err(ApiError::bad_request(
-            "kv.flags.conflict",
-            format!("Conflicting flags: {}", call.query.encode()),
-        ));
-    }
-    Ok(())
-}
-
-fn number(call: &ApiCall, name: &str) -> Result<u64, ApiError> {
-    match call.query.get(name) {
-        None => Ok(0),
-        Some(text) => text.parse().map_err(|_| {
-            ApiError::bad_request(
-                "kv.number",
-                format!("Invalid value for ?{name}: {text:?} is not an unsigned number"),
-            )
-        }),
     }
 }
