@@ -3,6 +3,7 @@
 //! Enforces timeouts and a response size limit, and retries throttled requests. Redirects are not followed, so
 //! credentials are never sent to an unintended host.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +18,7 @@ use weft_outbound::ConnectionOptions;
 use weft_outbound::{AddressPolicy, ClientIdentity};
 
 use crate::context::DiscoveryContext;
-use crate::error::DiscoveryError;
+use crate::error::{DiscoveryError, read_file};
 
 /// Timeout for a single API request.
 const API_TIMEOUT: Duration = Duration::from_secs(15);
@@ -50,12 +51,29 @@ pub(crate) struct CloudHttpClient {
 impl CloudHttpClient {
     /// Creates a client for public APIs that trusts the operating system's CA certificates.
     pub(crate) fn for_api(context: &DiscoveryContext) -> Result<Self, DiscoveryError> {
+        Self::with_further_roots(context, RootCertStore::empty())
+    }
+
+    /// Like [`Self::for_api`], but also trusts the CA certificates in the file that `AWS_CA_BUNDLE` names.
+    pub(crate) fn with_aws_ca_bundle(context: &DiscoveryContext) -> Result<Self, DiscoveryError> {
+        let Some(file) = context.variable(&["AWS_CA_BUNDLE"]).map(Path::new) else {
+            return Self::for_api(context);
+        };
+        let roots = weft_outbound::parse_roots(&read_file(file)?)
+            .map_err(|cause| DiscoveryError::file(file, cause))?;
+        Self::with_further_roots(context, roots)
+    }
+
+    fn with_further_roots(
+        context: &DiscoveryContext,
+        mut roots: RootCertStore,
+    ) -> Result<Self, DiscoveryError> {
         // Tolerate missing system roots. Plain HTTP does not need them, and an HTTPS request will fail with an error
         // about the missing issuer.
-        let client = Self::with_tls(
-            weft_outbound::system_roots().unwrap_or_else(|_| RootCertStore::empty()),
-            None,
-        )?;
+        if let Ok(system) = weft_outbound::system_roots() {
+            roots.roots.extend(system.roots);
+        }
+        let client = Self::with_tls(roots, None)?;
         let Some(proxy) = context.variable(&["HTTPS_PROXY", "https_proxy"]) else {
             return Ok(client);
         };
@@ -128,7 +146,7 @@ impl CloudHttpClient {
             .map_err(|error| DiscoveryError::Setting(format!("invalid address: {error}")))?;
         let mut attempt = 1;
         loop {
-            let response = self.send_once(request.clone()).await?;
+            let response = self.send_once(request.clone(), self.timeout).await?;
             if attempt == ATTEMPTS_MAX || !response.is_throttled() {
                 return Ok(response);
             }
@@ -147,7 +165,12 @@ impl CloudHttpClient {
         }
     }
 
-    async fn send_once(&self, request: Request<Bytes>) -> Result<CloudResponse, DiscoveryError> {
+    /// Sends a request without retrying it.
+    pub(crate) async fn send_once(
+        &self,
+        request: Request<Bytes>,
+        timeout: Duration,
+    ) -> Result<CloudResponse, DiscoveryError> {
         let host = request
             .uri()
             .authority()
@@ -156,12 +179,9 @@ impl CloudHttpClient {
             host: host.clone(),
             cause,
         };
-        match tokio::time::timeout(self.timeout, self.exchange(request)).await {
+        match tokio::time::timeout(timeout, self.exchange(request)).await {
             Ok(response) => response.map_err(unreachable),
-            Err(_) => Err(unreachable(format!(
-                "no response within {:?}",
-                self.timeout
-            ))),
+            Err(_) => Err(unreachable(format!("no response within {timeout:?}"))),
         }
     }
 
@@ -184,8 +204,8 @@ impl CloudHttpClient {
 /// A fully buffered HTTP response.
 pub(crate) struct CloudResponse {
     pub(crate) status: StatusCode,
-    headers: HeaderMap,
-    body: Bytes,
+    pub(crate) headers: HeaderMap,
+    pub(crate) body: Bytes,
 }
 
 impl CloudResponse {
@@ -219,6 +239,11 @@ impl CloudResponse {
         }
     }
 
+    /// Returns the value of a header, or `None` if the header is missing or is not text.
+    pub(crate) fn header(&self, name: &str) -> Option<&str> {
+        self.headers.get(name)?.to_str().ok()
+    }
+
     pub(crate) fn text(&self) -> String {
         String::from_utf8_lossy(&self.body).trim().to_owned()
     }
@@ -243,7 +268,7 @@ impl CloudResponse {
         is_overloaded || (self.status.is_client_error() && has_code())
     }
 
-    fn retry_after(&self) -> Option<Duration> {
+    pub(crate) fn retry_after(&self) -> Option<Duration> {
         let seconds = self.headers.get(RETRY_AFTER)?.to_str().ok()?.parse().ok()?;
         Some(Duration::from_secs(seconds))
     }

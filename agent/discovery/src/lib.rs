@@ -4,8 +4,8 @@
 //! default endpoints and does not read the process environment. Both are passed in through [`DiscoveryContext`], so
 //! that tests contact only their own servers.
 //!
-//! The same credentials sign logins with AWS identities ([`aws_bearer_token`]), and [`ecs_task`] describes the ECS task
-//! in which the process runs.
+//! The same credentials sign logins with AWS identities ([`aws_bearer_token`]) and requests to S3-compatible storage
+//! ([`S3Client`]). [`ecs_task`] describes the ECS task in which the process runs.
 //!
 //! See the README of hashicorp/go-discover. Each module references its provider's documentation.
 
@@ -26,6 +26,10 @@ use std::time::Duration;
 
 use weft_config::cloud_join::{CloudJoinQuery, CloudProvider};
 
+pub use aws::s3::{
+    S3Addressing, S3Client, S3Download, S3Encryption, S3Error, S3Object, S3Options, S3RefusalKind,
+    S3Url,
+};
 pub use aws::{
     AwsCredentials, AwsLoginOptions, EcsContainer, EcsContainerStatus, EcsHealth, EcsTask,
     aws_bearer_token, ecs_container_name, ecs_task,

@@ -3,6 +3,8 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
 
+#[path = "providers/aws_s3.rs"]
+mod aws_s3;
 #[path = "providers/aws_task.rs"]
 mod aws_task;
 mod support;

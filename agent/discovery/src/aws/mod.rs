@@ -8,6 +8,7 @@ mod login;
 mod metadata;
 mod profile;
 mod roles;
+pub(crate) mod s3;
 mod signature;
 
 use std::collections::BTreeMap;

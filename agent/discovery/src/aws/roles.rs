@@ -31,7 +31,7 @@ pub(super) async fn assume(
     proof: AssumeRoleSource<'_>,
 ) -> Result<AwsCredentials, DiscoveryError> {
     const OPERATION: &str = "sts:AssumeRole";
-    let client = CloudHttpClient::for_api(context)?;
+    let client = CloudHttpClient::with_aws_ca_bundle(context)?;
     let url = api_url(context, "STS", &context.endpoints.aws_sts, region);
     let session = context
         .variable(&["AWS_ROLE_SESSION_NAME"])

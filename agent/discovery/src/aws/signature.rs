@@ -22,7 +22,8 @@ struct SignedParts<'a> {
     query: &'a str,
     /// Headers, sorted by lowercase name. Must include `x-amz-date`.
     headers: &'a [(&'a str, &'a str)],
-    body: &'a [u8],
+    /// SHA-256 of the body, in hexadecimal.
+    body_hash: &'a str,
 }
 
 /// Region, service and time for which a signature is valid.
@@ -51,6 +52,21 @@ pub(super) fn signed_headers(
 ) -> Result<BTreeMap<String, String>, DiscoveryError> {
     let uri = parse_url(url)?;
     headers.insert("content-type".to_owned(), FORM.to_owned());
+    let body_hash = sha256_hex(form.as_bytes());
+    add_signature("POST", &uri, &mut headers, &body_hash, scope, credentials);
+    Ok(headers)
+}
+
+/// Adds the time, the session token and the signature to `headers`, which have lowercase names. The path and the query
+/// of `uri` must be percent-encoded, and the query must be sorted by name.
+pub(super) fn add_signature(
+    method: &str,
+    uri: &http::Uri,
+    headers: &mut BTreeMap<String, String>,
+    body_hash: &str,
+    scope: &SigningScope<'_>,
+    credentials: &AwsCredentials,
+) {
     headers.insert("x-amz-date".to_owned(), scope.timestamp.to_owned());
     if let Some(token) = &credentials.session_token {
         headers.insert("x-amz-security-token".to_owned(), token.reveal().clone());
@@ -62,15 +78,14 @@ pub(super) fn signed_headers(
         .collect();
     all.sort_unstable();
     let request = SignedParts {
-        method: "POST",
+        method,
         path: uri.path(),
-        query: "",
+        query: uri.query().unwrap_or_default(),
         headers: &all,
-        body: form.as_bytes(),
+        body_hash,
     };
     let signature = authorization(&request, scope, credentials);
     headers.insert("authorization".to_owned(), signature);
-    Ok(headers)
 }
 
 /// Computes the `Authorization` header for a request.
@@ -90,10 +105,7 @@ fn authorization(
         .collect();
     let canonical = format!(
         "{}\n{}\n{}\n{headers}\n{names}\n{}",
-        request.method,
-        request.path,
-        request.query,
-        sha256_hex(request.body)
+        request.method, request.path, request.query, request.body_hash
     );
     let day = scope.timestamp.split('T').next().unwrap_or_default();
     let parts = [day, scope.region, scope.service, "aws4_request"];
@@ -119,7 +131,7 @@ fn hmac_sha256(key: &[u8], text: &str) -> Vec<u8> {
     hmac::sign(&key, text.as_bytes()).as_ref().to_vec()
 }
 
-fn sha256_hex(data: &[u8]) -> String {
+pub(super) fn sha256_hex(data: &[u8]) -> String {
     hex::encode(digest::digest(&digest::SHA256, data))
 }
 
@@ -144,7 +156,7 @@ mod tests {
                 ("host", "iam.amazonaws.com"),
                 ("x-amz-date", timestamp.as_str()),
             ],
-            body: b"",
+            body_hash: &sha256_hex(b""),
         };
         let scope = SigningScope {
             region: "us-east-1",
@@ -161,6 +173,31 @@ mod tests {
             "AWS4-HMAC-SHA256 Credential=AKIDEXAMPLE/20150830/us-east-1/iam/aws4_request, \
              SignedHeaders=content-type;host;x-amz-date, \
              Signature=5d672d79c15b13162d9279b0855cfba6789a8edb4c82c400e06b5924a6f2b5d7"
+        );
+    }
+
+    /// Uses the `GetObject` example from the Amazon S3 API reference.
+    #[test]
+    fn signature_of_ranged_get_matches_s3_documentation_example() {
+        let body_hash = sha256_hex(b"");
+        let mut headers = BTreeMap::from([
+            ("range".to_owned(), "bytes=0-9".to_owned()),
+            ("x-amz-content-sha256".to_owned(), body_hash.clone()),
+        ]);
+        let scope = SigningScope {
+            region: "us-east-1",
+            service: "s3",
+            timestamp: "20130524T000000Z",
+        };
+        let secret = "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY";
+        let credentials = AwsCredentials::new(Some("AKIDEXAMPLE"), Some(secret), None).unwrap();
+        let uri = http::Uri::from_static("https://examplebucket.s3.amazonaws.com/test.txt");
+        add_signature("GET", &uri, &mut headers, &body_hash, &scope, &credentials);
+        assert_eq!(
+            headers["authorization"],
+            "AWS4-HMAC-SHA256 Credential=AKIDEXAMPLE/20130524/us-east-1/s3/aws4_request, \
+             SignedHeaders=host;range;x-amz-content-sha256;x-amz-date, \
+             Signature=f0e8bdb87c964420e857bd35b5d6ed310bd44f0170aba48dd91039c6036bdb41"
         );
     }
 }
