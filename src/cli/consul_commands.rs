@@ -44,7 +44,7 @@ const MISSING: &[MissingCommand] = &[
     (
         "snapshot agent",
         "weft has no daemon that saves snapshots",
-        "run `weft snapshot save -verify -keep=14 FOLDER` from a timer; the packages include one: `systemctl enable --now weft-snapshot.timer`",
+        "run `weft snapshot save -verify -keep=14 FOLDER` from a timer, with a directory or s3://BUCKET/PREFIX/; the packages include one: `systemctl enable --now weft-snapshot.timer`",
     ),
     (
         "snapshot decode",

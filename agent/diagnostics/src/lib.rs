@@ -37,6 +37,8 @@ mod run;
 mod servers;
 mod services;
 mod settings_without_effect;
+mod snapshot_status;
+mod snapshots;
 mod source;
 #[cfg(test)]
 mod tests;
@@ -55,6 +57,7 @@ pub use metrics::history::{
 };
 pub use run::{FindingScope, findings, run_checks};
 pub use settings_without_effect::settings_without_effect;
+pub use snapshot_status::SnapshotRunStatus;
 pub use source::FactSource;
 pub use verdict::{CheckProblem, CheckResult, CheckVerdict, NodeFinding, pass_if_empty};
 pub use weft_api::agent::history::{AgentHistory, CounterSeries, MachineAddresses};

@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
+use tokio::io::AsyncReadExt as _;
 use tokio::net::{TcpStream, UdpSocket};
 use weft_identity::CertificateFields;
 
@@ -15,12 +16,14 @@ use weft_identity::CertificateFields;
 const TEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum size of a DNS response.
 const DNS_MAX_BYTES: usize = 4_096;
+/// Maximum number of bytes that are read from a text file.
+const TEXT_FILE_BYTES_MAX: u64 = 64 << 10;
 
 /// The value produced by a test, or an error message.
 pub(crate) type LocalTestResult = Result<LocalTestOutput, String>;
 
 /// The value produced by a successful test.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum LocalTestOutput {
     /// The test produces no value, or found no file.
     Empty,
@@ -28,6 +31,8 @@ pub(crate) enum LocalTestOutput {
     ModifiedAt { millis: u64 },
     /// The validity period of a certificate, as Unix time in seconds.
     Validity { not_before: i64, not_after: i64 },
+    /// The content of a file.
+    Text(String),
 }
 
 /// A test that runs on the agent's host. The output is empty unless the variant documents a different value.
@@ -47,6 +52,8 @@ pub(crate) enum LocalTest {
     NewestFile { directory: String, suffix: String },
     /// Returns the validity period of the first certificate in a PEM file.
     Certificate(String),
+    /// Returns the beginning of a text file, if the file exists.
+    TextFile(String),
 }
 
 impl LocalTest {
@@ -70,6 +77,7 @@ impl LocalTest {
                     .map(|_| LocalTestOutput::Empty),
                 Self::NewestFile { directory, suffix } => newest_file(directory, suffix).await,
                 Self::Certificate(file) => certificate_validity(file).await,
+                Self::TextFile(file) => text_file(file).await,
             }
         };
         let result = tokio::time::timeout(TEST_TIMEOUT, tested).await;
@@ -159,6 +167,21 @@ async fn newest_file(directory: &str, suffix: &str) -> LocalTestResult {
     Ok(millis.map_or(LocalTestOutput::Empty, |millis| {
         LocalTestOutput::ModifiedAt { millis }
     }))
+}
+
+async fn text_file(path: &str) -> LocalTestResult {
+    let unreadable = |error: io::Error| format!("cannot read {path}: {error}");
+    let file = match tokio::fs::File::open(path).await {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(LocalTestOutput::Empty),
+        opened => opened.map_err(unreadable)?,
+    };
+    let mut text = String::new();
+    let mut beginning = file.take(TEXT_FILE_BYTES_MAX);
+    beginning
+        .read_to_string(&mut text)
+        .await
+        .map_err(unreadable)?;
+    Ok(LocalTestOutput::Text(text))
 }
 
 async fn certificate_validity(file: &str) -> LocalTestResult {

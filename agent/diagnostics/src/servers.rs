@@ -11,9 +11,9 @@ use weft_base::{ShellCommand, counted};
 
 use super::diagnostic_check::DiagnosticCheck;
 use super::facts::{AgentCheck, CheckFacts};
-use super::local_test::{LocalTest, LocalTestOutput};
+use super::local_test::LocalTest;
 use super::paths::{CONFIRMED_READ, LEADER, SELF};
-use super::text::{rounded_duration, rounded_size};
+use super::text::rounded_size;
 use super::verdict::{CheckResult, CheckVerdict, pass_if_empty};
 use crate::members::{is_live_server, status_age};
 use crate::verdict::{CheckProblem, pass_if_no_problems};
@@ -40,11 +40,6 @@ const UNANSWERED_MAX_PERCENT: u64 = 5;
 const LEASES_EXPIRED_MAX_PERCENT: u64 = 10;
 /// Maximum number of tombstones for deleted keys. Tombstones are removed after a few minutes.
 const TOMBSTONES_MAX: f64 = 500_000.0;
-/// Data directory of packaged installations, which include a timer that saves a snapshot every night.
-const PACKAGED_DATA_DIR: &str = "/var/lib/weft";
-const BACKUP_DIR: &str = "/var/backups/weft";
-/// Maximum age of the newest snapshot in `BACKUP_DIR`.
-const BACKUP_MAX_AGE: Duration = Duration::from_hours(48);
 
 /// Cluster-wide checks for the servers, based on data from the queried agent and the leader.
 pub(crate) const CLUSTER_CHECKS: &[AgentCheck] = &[
@@ -190,7 +185,7 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
         id: "servers.snapshots",
         condition: "the server's state is saved regularly",
         hint: "enable the timer: systemctl enable --now weft-snapshot.timer. If the timer is already enabled, see journalctl -u weft-snapshot",
-        evaluate: snapshots,
+        evaluate: crate::snapshots::saved_regularly,
     },
     DiagnosticCheck {
         id: "servers.lease_reads",
@@ -546,33 +541,6 @@ fn tombstones(facts: &CheckFacts) -> CheckResult {
         ))
     } else {
         CheckVerdict::Passed(format!("{count} recently deleted keys"))
-    })
-}
-
-fn snapshots(facts: &CheckFacts) -> CheckResult {
-    let agent = facts.agent()?;
-    let is_packaged = agent.debug_config.data_dir == PACKAGED_DATA_DIR;
-    if !agent.config.server || !is_packaged {
-        return Err(CheckVerdict::skipped(
-            "this is not a server that was installed from a package",
-        ));
-    }
-    let newest = facts.test(LocalTest::NewestFile {
-        directory: BACKUP_DIR.to_owned(),
-        suffix: ".snap".to_owned(),
-    })?;
-    let newest = newest.as_ref().map_err(CheckVerdict::skipped)?;
-    let LocalTestOutput::ModifiedAt { millis: saved } = *newest else {
-        return Ok(CheckVerdict::warning(format!(
-            "there is no snapshot in {BACKUP_DIR}"
-        )));
-    };
-    let age = Duration::from_millis(facts.now.get().saturating_sub(saved));
-    let text = rounded_duration(age);
-    Ok(if age > BACKUP_MAX_AGE {
-        CheckVerdict::warning(format!("the newest snapshot in {BACKUP_DIR} is {text} old"))
-    } else {
-        CheckVerdict::Passed(format!("{text} ago"))
     })
 }
 

@@ -47,6 +47,10 @@ pub(super) fn tests() -> Vec<(LocalTest, LocalTestOutput)> {
             },
         ),
         (
+            LocalTest::TextFile("/var/backups/weft/status.json".into()),
+            LocalTestOutput::Empty,
+        ),
+        (
             LocalTest::Certificate("/etc/weft.d/agent.pem".into()),
             validity,
         ),

@@ -15,6 +15,7 @@ mod mesh;
 mod runs;
 mod servers;
 mod services;
+mod snapshots;
 mod traffic;
 mod views;
 
