@@ -98,8 +98,26 @@ metrics:
 snapshots:
   # As in a CronJob, such as "0 3 * * *". Empty: none.
   schedule: ""
-  # A PersistentVolumeClaim of yours in weft's namespace.
+  # A PersistentVolumeClaim of yours in weft's namespace. Set either this or s3.url.
   claimName: ""
+  # See docs/src/reference/snapshots.md.
+  s3:
+    # A prefix, such as s3://backups/weft/dc1/.
+    url: ""
+    region: ""
+    # For storage other than Amazon S3, such as https://storage.example:9000.
+    endpoint: ""
+    # path, virtual or auto.
+    addressing: ""
+    # A Secret of yours with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. All its keys become environment variables.
+    secretName: ""
+    # In place of a Secret: an IAM role that trusts the service account weft-snapshots.
+    roleArn: ""
+    # A ConfigMap of yours with the storage's private CA in the key ca.crt.
+    caConfigMapName: ""
+    # AES256 or aws:kms. Empty: the bucket's setting.
+    encryption: ""
+    kmsKey: ""
   keep: 14
   resources: {}
 

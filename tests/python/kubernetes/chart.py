@@ -22,6 +22,7 @@ USUAL = ['"/opt/cni/bin"', '"/etc/cni/net.d"']
 K3S = ['"/var/lib/rancher/k3s/data/cni"', '"/var/lib/rancher/k3s/agent/etc/cni/net.d"']
 GATEWAYS = "meshGateway.enabled=true,terminatingGateways.enabled=true"
 ALL_PODS = f"uninstallHook=true,snapshots.schedule=@daily,snapshots.claimName=backups,{GATEWAYS}"
+BUCKET = "snapshots.schedule=@daily,snapshots.s3.url=s3://backups/weft"
 # Each case has the chart values, the strings that the output must contain, and the strings that it must not.
 CASES = [
     (
@@ -62,6 +63,38 @@ CASES = [
         ["name: weft-out", "replicas: 7", "/etc/weft/egress/ca"],
         ["weft-mesh-gateway", "weft-terminating-gateway"],
     ),
+    (
+        "snapshots.schedule=@daily,snapshots.claimName=backups",
+        ["-keep=14, /snapshots]", 'claimName: "backups"'],
+        ["AWS_", "serviceAccountName: weft-snapshots"],
+    ),
+    (
+        f"{BUCKET},snapshots.keep=3,snapshots.s3.endpoint=https://storage.example,snapshots.s3.secretName=keys,snapshots.s3.caConfigMapName=ca,snapshots.s3.addressing=virtual",
+        [
+            '-verify, -keep=3, "s3://backups/weft/"]',
+            'AWS_ENDPOINT_URL_S3, value: "https://storage.example"',
+            'WEFT_S3_ADDRESSING, value: "virtual"',
+            'secretRef: {name: "keys"}',
+            "AWS_CA_BUNDLE, value: /etc/weft/s3-ca/ca.crt",
+            "mountPath: /etc/weft/s3-ca}",
+            'configMap: {name: "ca"',
+        ],
+        ["mountPath: /snapshots", "AWS_REGION", "AWS_ROLE_ARN", "s3-identity"],
+    ),
+    (
+        f"{BUCKET}/,snapshots.s3.region=eu-west-1,snapshots.s3.roleArn=arn:role,snapshots.s3.kmsKey=alias/weft",
+        [
+            '"s3://backups/weft/"]',
+            'AWS_REGION, value: "eu-west-1"',
+            'AWS_ROLE_ARN, value: "arn:role"',
+            'WEFT_S3_KMS_KEY, value: "alias/weft"',
+            "AWS_WEB_IDENTITY_TOKEN_FILE, value: /etc/weft/s3-identity/token",
+            "mountPath: /etc/weft/s3-identity}",
+            "audience: sts.amazonaws.com",
+            "serviceAccountName: weft-snapshots",
+        ],
+        ["secretRef", "AWS_CA_BUNDLE"],
+    ),
 ]
 REFUSED = {
     "platform=k4s": "microk8s",
@@ -69,6 +102,10 @@ REFUSED = {
     "meshGateway.service.type=Ingress": "LoadBalancer",
     "terminatingGateways.enabled=true,terminatingGateways.gateways[0].name=server": "the name server is in use",
     "snapshots.schedule=@daily": "needs snapshots.claimName",
+    f"{BUCKET},snapshots.claimName=backups": "either snapshots.claimName or snapshots.s3.url",
+    "snapshots.schedule=@daily,snapshots.claimName=backups,snapshots.s3.region=a": "need snapshots.s3.url",
+    "snapshots.schedule=@daily,snapshots.s3.url=s3://id:secret@backups/": "pattern",
+    f"{BUCKET},snapshots.s3.encryption=AES256,snapshots.s3.kmsKey=a": "needs the encryption aws:kms",
     "metrics.podMonitor.enabled=true": "needs metrics.enabled",
 }
 # The values of the chart of version 0.1. `helm upgrade --reuse-values` uses them instead of the current values.yaml.
@@ -134,7 +171,7 @@ def main():
     with tempfile.TemporaryDirectory() as folder:
         earlier = shutil.copytree(CHART, pathlib.Path(folder, "weft"))
         (earlier / "values.yaml").write_text(json.dumps(VALUES_OF_0_1))
-        for values in ("logLevel=info", f"{ALL_PODS},platform=gke,metrics.enabled=true"):
+        for values in ("logLevel=info", BUCKET, f"{ALL_PODS},platform=gke,metrics.enabled=true"):
             differences = set(render(values).splitlines()) ^ set(render(values, earlier).splitlines())
             report.check(
                 f"the values of 0.1 get the new defaults, with {values}",
