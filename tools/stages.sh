@@ -11,7 +11,7 @@ IDLE=(rustdoc)
 # containers, which together get only the CPU share of a single competing process.
 ALONE=(privileged try_busybox kubernetes demo containers compose)
 # These stages run in parallel, the longest first.
-OTHERS=(packages ui migrate credentials handover differential hashicorp observability clients diagnosis traffic conversations docs explain mesh application aws installer runner powercut)
+OTHERS=(packages ui migrate credentials handover differential hashicorp observability clients diagnosis traffic conversations docs explain mesh application aws s3 installer runner powercut)
 SYSTEM=("${ALONE[@]}" "${OTHERS[@]}" "${IDLE[@]}")
 
 # The stages in LONG_ALONE run one at a time, because they saturate the CPU or check time limits.
@@ -155,6 +155,10 @@ install_for() {
     aws)
       need_namespaces
       need_pip "$MOTO" boto3==1.44.5 flask==3.1.3 flask-cors==6.0.5 ;;
+    s3)
+      need_deb python3:python3 openssl:openssl faketime:faketime
+      need_namespaces
+      need_conda seaweedfs 4.18 weed ;;
     explain) need_deb python3:python3 ;;
     diagnosis | diagnoses | findings)
       need_deb python3:python3 openssl:openssl nft:nftables faketime:faketime "$FAKETIME"
@@ -326,6 +330,10 @@ stage_application() {
 
 stage_aws() {
   "$TOOLS_DIR/python/$MOTO/bin/python" -B -m tests.python.aws "$WEFT"
+}
+
+stage_s3() {
+  python_test s3 "$WEFT"
 }
 
 journey_docs() {

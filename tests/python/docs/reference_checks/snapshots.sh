@@ -17,6 +17,13 @@ test "$(weft kv get app/color)" = red
 mkdir backups
 weft snapshot save -verify -keep=14 backups
 weft snapshot verify backups/weft-*Z.snap
+weft snapshot save - | weft snapshot restore -
+
+cp backup.snap backups/weft-before-upgrade.snap
+weft snapshot save -keep=1 -status-file=status.json backups
+test -e backups/weft-before-upgrade.snap
+test "$(weft snapshot list backups | grep -c 'Z\.snap')" = 1
+grep '"error": null' status.json
 
 kill_server s1 s2 s3
 weft recover -data-dir=s1 -o json >s1.json

@@ -1,0 +1,1 @@
+"""Tests snapshots in S3-compatible storage."""
