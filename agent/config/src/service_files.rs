@@ -5,6 +5,7 @@
 //!
 //! See "Services register" in the Consul docs.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use serde_json::Value;
@@ -23,6 +24,8 @@ pub struct FileService {
     pub name: String,
     /// Body for `PUT /v1/agent/service/register`.
     pub registration: Value,
+    /// Fields of `registration` that older agents ignore; see [`ServiceDefinition::extensions`].
+    pub extensions: BTreeSet<&'static str>,
 }
 
 /// All services defined in a list of files.
@@ -108,6 +111,7 @@ fn service(item: &tree::HclNode) -> Result<FileService, String> {
     let definition = ServiceDefinition::parse(&registration, UnknownKeys::Refuse)
         .map_err(|error| error.to_string())?;
     Ok(FileService {
+        extensions: definition.extensions(),
         id: definition.service.id,
         name: definition.service.name,
         registration,

@@ -9,8 +9,8 @@ use weft_catalog::acl::{AclAccess, AclResource};
 use super::route::{ApiRoute, RequiredPermission};
 use super::routed_handler::{RouteHandler, RoutedHandler, route};
 use crate::endpoints::agent::{
-    agent_check, agent_service, explain, heartbeat, host, monitor, self_check, telemetry,
-    views_endpoint,
+    agent_check, agent_service, explain, heartbeat, host, monitor, self_check, service_update,
+    telemetry, views_endpoint,
 };
 use crate::endpoints::config::{canary, config_entry, config_txn, discovery_chain};
 use crate::endpoints::connect::{acme, connect_ca, edges, intention, proxies};
@@ -313,10 +313,12 @@ pub(super) static TABLE: &[RoutedHandler] = &[
     // Agent services
     route(GET, "/v1/agent/services", SERVICES_SEEN, &["filter"], to!(agent_service::list),
         "Lists the services registered at this agent.", "api-docs/agent/service#list-services"),
-    route(GET, "/v1/agent/service/", SERVICE_READ, &["hash", "wait"], to!(agent_service::get),
+    route(GET, "/v1/agent/service/", SERVICE_READ, &["hash", "wait", "sources"], to!(agent_service::get),
         "Shows one service registered at this agent, optionally after waiting for a change.", "api-docs/agent/service#get-service-configuration"),
     route(PUT, "/v1/agent/service/register", SERVICE_REGISTER, &["replace-existing-checks"], to!(agent_service::register),
         "Registers a service at this agent.", "api-docs/agent/service#register-service"),
+    route(PUT, "/v1/agent/service/update/", RequiredPermission::Named(&[(AclResource::Service, AclAccess::Write), (AclResource::Service, AclAccess::Read)]), &["cas", "reset"], to!(service_update::update),
+        "Changes the tags, metadata and weights of a service in place.", "weft"),
     route(PUT, "/v1/agent/service/deregister/", SERVICE_WRITE, NONE, to!(agent_service::deregister),
         "Removes a service from this agent.", "api-docs/agent/service#deregister-service"),
     route(PUT, "/v1/agent/service/maintenance/", SERVICE_WRITE, &["enable", "reason"], to!(agent_service::maintenance),

@@ -9,6 +9,8 @@ pub enum LocalErrorKind {
     Invalid,
     /// The service or check is not registered on this agent: 404.
     NotFound,
+    /// A compare-and-set failed: 409.
+    Conflict,
     /// Any other failure: 500, as in Consul.
     Failed,
 }
@@ -24,6 +26,11 @@ pub enum LocalError {
         "Unknown service ID {0:?}. Ensure that the service ID is passed, not the service name."
     )]
     UnknownService(String),
+    /// The service no longer has the content hash that an update requires. Nothing changed.
+    #[error(
+        "cas is not the current ContentHash of the service {0:?}: read the service again, and repeat the update"
+    )]
+    ServiceChanged(String),
     /// No check with this id is registered on this agent. Nothing changed.
     #[error("Unknown check ID {0:?}. Ensure that the check ID is passed, not the check name.")]
     UnknownCheck(String),
@@ -38,7 +45,7 @@ pub enum LocalError {
         "this agent already has {count} {what}, which is its limit: spread them over more hosts"
     )]
     Full {
-        /// `services` or `checks`.
+        /// `services`, `checks` or `tag checks`.
         what: &'static str,
         count: usize,
     },
@@ -56,6 +63,7 @@ impl LocalError {
     pub fn kind(&self) -> LocalErrorKind {
         match self {
             Self::Definition(_) => LocalErrorKind::Invalid,
+            Self::ServiceChanged(_) => LocalErrorKind::Conflict,
             Self::UnknownService(_) | Self::UnknownCheck(_) | Self::ServiceMissing(_) => {
                 LocalErrorKind::NotFound
             }
@@ -71,6 +79,7 @@ impl LocalError {
         match self {
             Self::Definition(error) => error.reason(),
             Self::UnknownService(_) => "local.service.unknown",
+            Self::ServiceChanged(_) => "local.service.changed",
             Self::UnknownCheck(_) => "local.check.unknown",
             Self::ServiceMissing(_) => "local.check.service_missing",
             Self::NotTtl(_) => "local.check.not_ttl",

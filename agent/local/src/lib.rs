@@ -6,6 +6,9 @@
 //! it succeeds. If the agent restarts before then, [`LocalState::open`] restores the registration, and the first full
 //! sync adds it to the catalog. Registrations from configuration files are not saved, but are re-read on every startup.
 //!
+//! The tags, metadata and weights that the agent publishes can differ from a service's definition: in-place updates
+//! ([`LocalState::update_service`]) and tag checks change them. [`ServiceSources`] shows where each value comes from.
+//!
 //! This crate also runs the checks. It does not serve HTTP or authorize requests, and accesses the catalog only through
 //! [`weft_cluster::Backend`].
 //!
@@ -21,14 +24,17 @@ mod maintenance;
 mod metrics;
 mod metrics_collector;
 mod node_id;
+mod overlays;
 mod persisted;
 mod pods;
 mod registration;
 mod registration_tokens;
+mod service_sources;
 mod store;
 mod supervised;
 mod sync;
 mod table;
+mod tag_checks;
 mod tags;
 #[cfg(test)]
 mod tests;
@@ -47,8 +53,12 @@ pub use metrics::{LocalMetrics, SyncKind};
 pub use node_id::node_id;
 pub use persisted::unusable_registrations;
 pub use pods::NodePods;
-pub use registration::{LocalCheck, LocalCounts, LocalService, RegisterOptions, ServiceHealth};
+pub use registration::{
+    InPlaceUpdateOptions, LocalCheck, LocalCounts, LocalService, RegisterOptions, ServiceHealth,
+};
 pub use registration_tokens::{RegistrationTokenSource, RegistrationTokens};
+pub use service_sources::{InheritedFields, ServiceSources};
 #[cfg(any(test, fuzzing))]
 pub use store::fuzz_checks;
 pub use sync::LocalStateTasks;
+pub use tag_checks::TagCheckState;

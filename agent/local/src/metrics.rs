@@ -41,6 +41,9 @@ type CheckRunLabels = [(&'static str, &'static str); 2];
 /// The `type` label of a check run.
 type CheckTypeLabels = [(&'static str, &'static str); 1];
 
+/// The only label of a counter.
+type SingleLabel = [(&'static str, &'static str); 1];
+
 /// Counts a check as waiting until dropped.
 pub(super) struct WaitingCheckGuard(Gauge);
 
@@ -62,6 +65,9 @@ pub struct LocalMetrics {
     checks_waiting: Gauge,
     ttl_expired: Counter,
     reaped: Counter,
+    service_updates: Family<SingleLabel, Counter>,
+    tag_check_runs: Family<SingleLabel, Counter>,
+    tag_changes: Family<SingleLabel, Counter>,
 }
 
 impl LocalMetrics {
@@ -77,6 +83,9 @@ impl LocalMetrics {
             checks_waiting: Gauge::default(),
             ttl_expired: Counter::default(),
             reaped: Counter::default(),
+            service_updates: Family::default(),
+            tag_check_runs: Family::default(),
+            tag_changes: Family::default(),
         }
     }
 
@@ -106,6 +115,21 @@ impl LocalMetrics {
             "weft_agent_checks_waiting",
             "Checks that are due but wait because too many are running",
             self.checks_waiting.clone(),
+        );
+        registry.register(
+            "weft_agent_service_updates",
+            "In-place updates of tags, metadata and weights, by outcome",
+            self.service_updates.clone(),
+        );
+        registry.register(
+            "weft_agent_tag_check_runs",
+            "Runs of tag checks, by outcome",
+            self.tag_check_runs.clone(),
+        );
+        registry.register(
+            "weft_agent_tag_check_changes",
+            "Tags that tag checks added or removed",
+            self.tag_changes.clone(),
         );
         let counters = [
             (
@@ -164,6 +188,24 @@ impl LocalMetrics {
         self.check_duration
             .get_or_create(&[("type", type_name)])
             .observe(took.as_secs_f64());
+    }
+
+    /// Counts a run of a tag check. These runs have their own counter, because a failure is the normal result on most
+    /// instances.
+    pub(super) fn record_tag_check_run(&self, outcome: &'static str) {
+        self.tag_check_runs
+            .get_or_create(&[("outcome", outcome)])
+            .inc();
+    }
+
+    pub(super) fn count_tag_change(&self, change: &'static str) {
+        self.tag_changes.get_or_create(&[("change", change)]).inc();
+    }
+
+    pub(super) fn count_update(&self, outcome: &'static str) {
+        self.service_updates
+            .get_or_create(&[("outcome", outcome)])
+            .inc();
     }
 
     /// Counts a check that is due as waiting, until the returned guard is dropped.

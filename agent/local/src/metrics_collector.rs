@@ -41,6 +41,16 @@ impl Collector for LocalStateCollector {
                 counts.services,
             ),
             (
+                "weft_agent_service_overlays",
+                "Services that differ from their definition because of in-place updates",
+                counts.overlays,
+            ),
+            (
+                "weft_agent_tag_checks_passing",
+                "Tag checks that currently add their tag",
+                counts.passing_tag_checks,
+            ),
+            (
                 "weft_agent_out_of_sync",
                 "Entries of this agent that differ from the catalog",
                 counts.out_of_sync,

@@ -10,12 +10,13 @@ use weft_config::definition::CheckStatus;
 use weft_config::definition::check_json;
 use weft_config::definition::check_parse::parse_check;
 use weft_config::definition::{
-    CheckDefinition, CheckKind, RegistrationSource, ScriptCheckPolicy, ServiceDefinition,
+    CheckDefinition, CheckKind, RegistrationSource, ScriptCheckPolicy, ServiceDefinition, TagCheck,
     UnknownKeys, service_parse,
 };
 use weft_proto::ids::UnixMillis;
 
 use super::maintenance;
+use super::overlays::ServiceOverlay;
 use super::store::{
     RegistrationStore, SavedObjectKind, StoredRegistrations, completeness_marker, legacy_files,
 };
@@ -29,6 +30,7 @@ pub(super) struct PersistedRegistrations {
     pub(super) states: BTreeMap<String, SavedCheckState>,
     pub(super) sidecar_ports: BTreeMap<String, u16>,
     pub(super) tags: BTreeMap<String, RegisteredTags>,
+    pub(super) overlays: BTreeMap<String, ServiceOverlay>,
     /// Service tags imported from Consul's catalog. Set only on the first startup after migrating from Consul.
     pub(super) inherited_tags: BTreeMap<String, Vec<String>>,
     /// True if registrations may be missing, because the log was corrupted or deleted, or `data_dir` is new.
@@ -68,7 +70,14 @@ pub(super) enum SavedCheckValidity {
 }
 
 pub(super) fn service_object(definition: &ServiceDefinition) -> Value {
-    let service = service_parse::to_value(&definition.service, "");
+    let mut service = service_parse::to_value(&definition.service, "");
+    if !definition.tag_checks.is_empty() {
+        service["TagChecks"] = definition
+            .tag_checks
+            .iter()
+            .map(TagCheck::to_value)
+            .collect();
+    }
     let mut object = json!({"Token": definition.token, "Service": service, "LocallyRegisteredAsSidecar": definition.is_sidecar});
     if let Some(container) = &definition.container {
         object["Container"] = json!(container);
@@ -129,6 +138,10 @@ pub(super) fn read(
             && let Some(tags) = tags::read(&object)
         {
             saved.tags.extend([tags]);
+            continue;
+        }
+        if let Some(overlay) = ServiceOverlay::read(&object) {
+            saved.overlays.extend([overlay]);
             continue;
         }
         if let Some(tags) = tags::read_inherited(&object) {
@@ -249,4 +262,33 @@ fn read_state(
         validity: saved_validity,
     };
     Ok(Some((text("CheckID")?.to_owned(), state)))
+}
+
+#[cfg(test)]
+mod tests {
+    use weft_config::definition::InPlaceUpdate;
+
+    use super::*;
+
+    /// After a rollback, weft 0.2 reads every object of the kind `State` with `read_state`. If that failed, it would
+    /// report the object as corrupt.
+    #[test]
+    fn saved_overlay_is_a_valid_state_of_an_unknown_check() {
+        let overlay = ServiceOverlay {
+            service_name: "db".to_owned(),
+            changes: InPlaceUpdate::parse(&json!({"AddTags": ["a"]})).unwrap(),
+        };
+        let key = crate::overlays::key("db");
+        let object = overlay.object(&key);
+        let (id, state) = read_state(&object, UnixMillis(0)).unwrap().unwrap();
+        assert_eq!(id, key);
+        assert!(matches!(
+            state.validity,
+            SavedCheckValidity::SameDefinition(_)
+        ));
+        assert_eq!(ServiceOverlay::read(&object), Some(("db".into(), overlay)));
+        let colliding = json!({"ID": key, "Name": "a", "TTL": "1s"});
+        let error = CheckDefinition::parse(&colliding, UnknownKeys::Ignore).unwrap_err();
+        assert_eq!(error.reason(), "check.id.reserved");
+    }
 }

@@ -14,6 +14,15 @@ pub struct RegisterOptions {
     pub source: RegistrationSource,
 }
 
+/// Options of an in-place update of a service.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct InPlaceUpdateOptions<'a> {
+    /// If set, the update is applied only if the service still has this content hash.
+    pub expected_hash: Option<&'a str>,
+    /// If true, earlier updates are discarded first.
+    pub reset: bool,
+}
+
 /// A registered service.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LocalService {
@@ -68,6 +77,10 @@ pub struct LocalCounts {
     pub passing: usize,
     pub warning: usize,
     pub critical: usize,
+    /// Number of services that differ from their definition because of in-place updates.
+    pub overlays: usize,
+    /// Number of tag checks that currently add their tag.
+    pub passing_tag_checks: usize,
     /// Number of entries that are out of sync with the catalog, including pending removals.
     pub out_of_sync: usize,
     /// Number of unknown catalog entries that are retained because the agent lost its saved registrations and may have

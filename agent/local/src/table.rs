@@ -10,6 +10,7 @@ use weft_config::definition::RegistrationSource;
 use weft_config::definition::ResultStreak;
 use weft_config::definition::ServiceDefinition;
 use weft_config::definition::check_json::fingerprint;
+use weft_config::definition::sidecar;
 use weft_config::definition::{AggregateStatus, CheckStatus};
 use weft_config::definition::{CheckDefinition, CheckKind};
 use weft_proto::v1;
@@ -17,9 +18,11 @@ use weft_proto::v1;
 use super::check::alias::MirroredCheck;
 use super::error::LocalError;
 use super::ids::{ById, same_id};
+use super::overlays::ServiceOverlay;
 use super::persisted::{SavedCheckState, SavedCheckValidity};
 use super::registration::{LocalCheck, LocalService, ServiceHealth};
 use super::registration_tokens::RegistrationTokens;
+use super::tag_checks::{TAG_CHECKS_MAX, TagCheckTable};
 use super::tags::TagOverrides;
 use super::unsynced_entries::UnsyncedEntries;
 use super::wait_for_catalog::CatalogWaiters;
@@ -30,7 +33,10 @@ pub(super) const SERVICES_MAX: usize = 65_536;
 pub(super) const CHECKS_MAX: usize = 131_072;
 /// A registered service and its sync state.
 pub(super) struct ServiceEntry {
+    /// The service as it is published, with its overlay and the tags of its passing tag checks.
     pub(super) local: Arc<LocalService>,
+    /// The service as its definition describes it.
+    pub(super) registered: Arc<LocalService>,
     pub(super) in_sync: bool,
     /// True if the catalog rejected the last write. The entry is not retried until the next full comparison.
     pub(super) blocked: bool,
@@ -166,6 +172,9 @@ pub(super) struct LocalTable {
     pub(super) sidecar_ports: ById<u16>,
     /// Tags of services with `EnableTagOverride`.
     pub(super) tags: TagOverrides,
+    /// In-place updates, keyed by service ID. Includes overlays saved before a restart.
+    pub(super) overlays: ById<ServiceOverlay>,
+    pub(super) tag_checks: TagCheckTable,
     revision: u64,
 }
 
@@ -187,6 +196,8 @@ impl LocalTable {
             orphans: Vec::new(),
             sidecar_ports: ById::default(),
             tags: TagOverrides::default(),
+            overlays: ById::default(),
+            tag_checks: TagCheckTable::default(),
             revision: 0,
         }
     }
@@ -208,6 +219,10 @@ impl LocalTable {
             .iter()
             .flat_map(|one| &one.checks)
             .filter(|check| !self.checks.contains_key(&check.id));
+        let added_tag_checks = definitions.iter().map(|one| {
+            let had = self.tag_checks.of(&one.service.id).len();
+            one.tag_checks.len().saturating_sub(had)
+        });
         for (what, had, new, most) in [
             (
                 "services",
@@ -216,6 +231,12 @@ impl LocalTable {
                 SERVICES_MAX,
             ),
             ("checks", self.checks.len(), checks.count(), CHECKS_MAX),
+            (
+                "tag checks",
+                self.tag_checks.len(),
+                added_tag_checks.sum(),
+                TAG_CHECKS_MAX,
+            ),
         ] {
             if new > 0 && had + new > most {
                 return Err(LocalError::Full { what, count: most });
@@ -246,14 +267,17 @@ impl LocalTable {
         } else if let Some(tags) = self.tags.take_inherited(id) {
             service.tags = tags;
         }
-        let local = LocalService {
+        let registered = Arc::new(LocalService {
             service,
             token: definition.token.clone(),
             source,
             is_sidecar: definition.is_sidecar,
             container: definition.container.clone(),
-        };
-        self.insert_service(Arc::new(local), revision);
+        });
+        self.tag_checks.replace(id, &definition.tag_checks);
+        let local = self.published(&registered);
+        self.insert_service(registered, local, revision);
+        self.republish_one(&sidecar::id_of(id));
         let mut removed = Vec::new();
         if replace_existing_checks {
             removed = self
@@ -281,7 +305,12 @@ impl LocalTable {
         Ok(removed)
     }
 
-    fn insert_service(&mut self, local: Arc<LocalService>, revision: u64) {
+    pub(super) fn insert_service(
+        &mut self,
+        registered: Arc<LocalService>,
+        local: Arc<LocalService>,
+        revision: u64,
+    ) {
         let id = local.service.id.clone();
         self.deregistered_services.remove(&id);
         let renamed = self.services.get(&id).is_some_and(|old| {
@@ -294,6 +323,7 @@ impl LocalTable {
             ServiceEntry {
                 in_sync: local.is_local_only(),
                 local,
+                registered,
                 blocked: false,
                 revision,
                 waiters: CatalogWaiters::default(),
@@ -379,6 +409,7 @@ impl LocalTable {
         if self.services.remove(id).is_none() {
             return Err(LocalError::UnknownService(id.to_owned()));
         }
+        self.tag_checks.replace(id, &[]);
         let revision = self.next_revision();
         self.deregistered_services
             .insert(id, DeregisteredEntry::new(revision));

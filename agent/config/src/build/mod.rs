@@ -251,8 +251,7 @@ impl ConfigBuilder<'_> {
             // Reject unknown keys in nested blocks here, because the schema validates only the outer keys.
             let definition =
                 ServiceDefinition::parse(value, UnknownKeys::Refuse).map_err(|e| e.to_string())?;
-            let sidecar = definition.sidecar.iter().flat_map(|one| &one.checks);
-            for check in definition.checks.iter().chain(sidecar) {
+            for check in definition.all_checks() {
                 check_script_permission(scripts, check)?;
             }
             Ok(definition)

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::http_expectation::HttpExpectation;
 use super::status::CheckStatus;
 use super::threshold::CheckThresholds;
 
@@ -55,7 +56,7 @@ pub enum CheckKind {
     },
     /// A command on this host. Exit code 0 is passing, 1 is warning, any other is critical.
     Script(ScriptCheck),
-    /// An HTTP request. A 2xx response is passing, 429 is warning, any other is critical.
+    /// An HTTP request. By default, a 2xx response is passing, 429 is warning, any other is critical.
     Http(HttpCheck),
     /// A TCP connection attempt. The check passes if any resolved address accepts the connection.
     Tcp(TcpCheck),
@@ -200,6 +201,7 @@ pub struct HttpCheck {
     pub tls: TargetTls,
     /// If true, redirects are not followed and the redirect response determines the status.
     pub disable_redirects: bool,
+    pub expectation: HttpExpectation,
 }
 
 /// Parameters of a tcp check.

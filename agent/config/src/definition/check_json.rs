@@ -41,10 +41,13 @@ fn kind(kind: &CheckKind) -> Value {
         CheckKind::Ttl { ttl } => json!({"TTL": time(*ttl)}),
         CheckKind::Script(check) => with(json!({"Args": check.args}), check.schedule, None),
         CheckKind::Http(check) => {
-            let own = json!({
+            let mut own = json!({
                 "HTTP": check.url, "Method": check.method, "Header": check.header,
                 "Body": check.body, "DisableRedirects": check.disable_redirects,
             });
+            for (name, value) in check.expectation.fields() {
+                own[name] = value;
+            }
             with(own, check.schedule, Some(&check.tls))
         }
         CheckKind::Tcp(check) => {

@@ -9,12 +9,14 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+use super::OVERLAY_KEY_PREFIX;
 use super::check::{
     AliasCheck, CheckDefinition, CheckKind, CheckSchedule, DEREGISTER_AFTER_MIN, DockerCheck,
     GrpcCheck, H2PingCheck, HttpCheck, INTERVAL_MIN, OUTPUT_MAX_LIMIT, OsServiceCheck, ScriptCheck,
     TargetTls, TcpCheck, UdpCheck,
 };
 use super::fields::{ObjectReader, UnknownKeys};
+use super::http_expectation::HttpExpectation;
 use super::service::DefinitionError;
 use super::status::CheckStatus;
 use super::threshold::CheckThresholds;
@@ -50,6 +52,7 @@ struct RawCheck {
     grpc_use_tls: bool,
     h2ping_use_tls: bool,
     disable_redirects: bool,
+    expectation: HttpExpectation,
 }
 
 /// Parses one check at `path`, without requiring a name or an id.
@@ -65,6 +68,18 @@ pub fn parse_check(
     let raw = read(&mut fields)?;
     fields.finish()?;
     validate_check(raw)
+}
+
+/// Parses the remaining fields as a polled check. Returns `None` if they select no polled type.
+pub(super) fn parse_polled(
+    mut fields: ObjectReader<'_>,
+) -> Result<Option<CheckDefinition>, DefinitionError> {
+    let raw = read(&mut fields)?;
+    fields.finish()?;
+    if raw.polled().is_empty() && raw.script.is_empty() {
+        return Ok(None);
+    }
+    validate_check(raw).map(Some)
 }
 
 fn read(fields: &mut ObjectReader<'_>) -> Result<RawCheck, DefinitionError> {
@@ -99,6 +114,7 @@ fn read(fields: &mut ObjectReader<'_>) -> Result<RawCheck, DefinitionError> {
         grpc_use_tls: fields.flag(&["GRPCUseTLS"])?,
         h2ping_use_tls: fields.flag_or_absent(&["H2PingUseTLS"])?.unwrap_or(true),
         disable_redirects: fields.flag(&["DisableRedirects"])?,
+        expectation: HttpExpectation::read(fields)?,
     })
 }
 
@@ -169,6 +185,11 @@ fn validate_check(mut raw: RawCheck) -> Result<CheckDefinition, DefinitionError>
             ),
         ));
     }
+    if raw.check.id.starts_with(OVERLAY_KEY_PREFIX) {
+        let message = format!("IDs that begin with {OVERLAY_KEY_PREFIX} are reserved");
+        return Err(DefinitionError::invalid("check.id.reserved", message));
+    }
+    validate_expectation(&raw)?;
     let thresholds = validate_thresholds(&raw)?;
     raw.schedule.interval = raw.schedule.interval.max(INTERVAL_MIN);
     let common = CheckDefinition {
@@ -196,6 +217,7 @@ fn kind(raw: RawCheck, polled: Option<&str>) -> Result<CheckKind, DefinitionErro
                 schedule: pace,
                 tls,
                 disable_redirects: raw.disable_redirects,
+                expectation: raw.expectation,
             })
         }
         Some("tcp") => CheckKind::Tcp(TcpCheck {
@@ -277,6 +299,23 @@ fn validate_times(raw: &RawCheck, polled: bool) -> Result<(), DefinitionError> {
     }
     if !polled && !raw.is_alias() && !has_ttl {
         return refuse("TTL must be > 0 for TTL checks");
+    }
+    Ok(())
+}
+
+/// Rejects conditions on a response that the check would never receive.
+fn validate_expectation(raw: &RawCheck) -> Result<(), DefinitionError> {
+    if raw.http.is_empty()
+        && let Some((name, _)) = raw.expectation.fields().next()
+    {
+        let message = format!("{name} applies only to HTTP checks: remove it, or set HTTP");
+        return Err(DefinitionError::invalid("check.http.only", message));
+    }
+    if raw.expectation.needs_body() && raw.method == "HEAD" {
+        return Err(DefinitionError::invalid(
+            "check.http.body",
+            "ExpectBody and RejectBody need a body, which a response to HEAD does not have: use another Method",
+        ));
     }
     Ok(())
 }

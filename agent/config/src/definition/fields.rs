@@ -213,6 +213,12 @@ impl<'a> ObjectReader<'a> {
         }
     }
 
+    /// Returns the path of a key that has not been read, if there is one.
+    pub(super) fn first_unread(&self) -> Option<String> {
+        let (written, _) = self.values.values().next()?;
+        Some(self.path_of(&excerpt(written)))
+    }
+
     /// Checks for unknown keys. Call it after all fields have been read.
     pub fn finish(self) -> Result<(), DefinitionError> {
         if self.unknown == UnknownKeys::Ignore {

@@ -11,13 +11,16 @@ pub mod check_json;
 pub mod check_parse;
 mod container;
 mod fields;
+mod http_expectation;
 mod namespace;
 mod script_check_policy;
 mod service;
 pub mod service_parse;
+mod service_update;
 pub mod sidecar;
 mod status;
 pub mod supervised;
+mod tag_check;
 #[cfg(test)]
 mod tests;
 mod threshold;
@@ -37,15 +40,22 @@ pub use container::{
     PROJECT_META, PUBLISHED_META, PodOrigin,
 };
 pub use fields::{ObjectReader, UnknownKeys};
+pub use http_expectation::{HttpExpectation, MATCHED_BODY_BYTES, ResponseVerdict};
 pub use script_check_policy::{RegistrationSource, ScriptCheckPolicy, ScriptsRefused};
 pub use service::{DefinitionError, ServiceDefinition};
+pub use service_update::{InPlaceUpdate, WeightsUpdate, weights_of};
 pub use status::{AggregateStatus, CheckStatus};
+pub use tag_check::TagCheck;
 pub use threshold::{CheckThresholds, ResultStreak};
 
 /// Name of the gateway that agents with `docker.acme_email` run for the routes of containers.
 pub const LABELS_GATEWAY: &str = "weft-edge";
 /// Description that marks an intention as generated from container labels.
 pub const LABELS_MARK: &str = "(labels of a container)";
+
+/// Prefix of the keys under which an agent saves the overlays of services. These keys share a table with check IDs, so
+/// no check ID may have this prefix.
+pub const OVERLAY_KEY_PREFIX: &str = "_service_overlay:";
 
 /// Port range for automatic assignment (`ports.sidecar_min_port`, `sidecar_max_port`). `None` disables it:
 /// registrations must then specify a port.

@@ -45,6 +45,9 @@ pub(super) fn move_service(
     for check in &mut definition.checks {
         move_check(check, namespace);
     }
+    for check in &mut definition.tag_checks {
+        check.set_service_id(&definition.service.id);
+    }
     let mut sidecar = definition.sidecar.iter_mut();
     sidecar.try_for_each(|sidecar| move_service(sidecar, namespace))
 }

@@ -6,14 +6,17 @@
 //! See "Register Service" and "Register Check" in the Consul HTTP API docs, and Consul's "Services configuration
 //! reference".
 
+use std::collections::BTreeSet;
+
 use serde_json::Value;
 use weft_proto::v1;
 
-use super::check::CheckDefinition;
+use super::check::{CheckDefinition, CheckKind};
 use super::check_parse::parse_check;
 use super::fields::UnknownKeys;
 use super::namespace;
 use super::service_parse::{self, prefix_check_error};
+use super::tag_check::TagCheck;
 
 /// Error returned for an invalid definition. No state was changed, and the user must correct the definition.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -80,6 +83,8 @@ pub struct ServiceDefinition {
     /// The service's checks. `service_id` is set; ids default to `service:<id>` or, if there are several,
     /// `service:<id>:<n>`.
     pub checks: Vec<CheckDefinition>,
+    /// Checks that add a tag while they pass. Their tags are not in `service`.
+    pub tag_checks: Vec<TagCheck>,
     /// ACL token of the registration; if empty, the agent's own token is used.
     pub token: String,
     /// The sidecar proxy that is registered and deregistered together with the service (`Connect.SidecarService`). If
@@ -110,6 +115,28 @@ impl ServiceDefinition {
         unknown: UnknownKeys,
     ) -> Result<Self, DefinitionError> {
         service_parse::parse(requested, value, unknown)
+    }
+
+    /// Returns the health checks and tag checks of the service and of its sidecar.
+    pub fn all_checks(&self) -> impl Iterator<Item = &CheckDefinition> {
+        self.with_sidecar().flat_map(|one| {
+            let of_tags = one.tag_checks.iter().map(|check| &**check.check());
+            one.checks.iter().chain(of_tags)
+        })
+    }
+
+    /// Returns the names of the fields in use that Consul and weft 0.2 do not know.
+    #[must_use]
+    pub fn extensions(&self) -> BTreeSet<&'static str> {
+        let has_tag_checks = self.with_sidecar().any(|one| !one.tag_checks.is_empty());
+        let of_checks = self.all_checks().flat_map(CheckDefinition::extensions);
+        of_checks
+            .chain(has_tag_checks.then_some("TagChecks"))
+            .collect()
+    }
+
+    fn with_sidecar(&self) -> impl Iterator<Item = &Self> {
+        std::iter::once(self).chain(self.sidecar.as_deref())
     }
 
     /// Validates the named ports of a service that is registered directly in the catalog, and sets `port` to the
@@ -156,5 +183,14 @@ impl CheckDefinition {
         }
         namespace::move_check(&mut check, &namespace);
         Ok(check)
+    }
+
+    /// Returns the names of the fields in use that Consul and weft 0.2 do not know.
+    #[must_use]
+    pub fn extensions(&self) -> BTreeSet<&'static str> {
+        match &self.kind {
+            CheckKind::Http(check) => check.expectation.fields().map(|(name, _)| name).collect(),
+            _ => BTreeSet::new(),
+        }
     }
 }

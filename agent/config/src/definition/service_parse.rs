@@ -18,7 +18,7 @@ use super::check::CheckDefinition;
 use super::check_parse::parse_check;
 use super::fields::{ObjectReader, UnknownKeys, normalized_key};
 use super::service::{DefinitionError, ServiceDefinition};
-use super::{namespace, sidecar};
+use super::{namespace, sidecar, tag_check};
 
 const META_PAIRS_MAX: usize = 64;
 const META_KEY_MAX: usize = 128;
@@ -129,6 +129,7 @@ pub fn complete(
     fields.take(&["EnterpriseMeta", "Namespace", "Partition"]);
     let definition = ServiceDefinition {
         checks: checks(&mut fields, &service, unknown)?,
+        tag_checks: tag_check::read_all(&mut fields, &service, unknown)?,
         token: fields.text(&["Token"])?,
         service,
         sidecar: None,
@@ -271,15 +272,18 @@ fn weights(
     };
     let mut entry = ObjectReader::open(&path, value, unknown)?;
     let weights = v1::Weights {
-        passing: weight(&mut entry, "Passing")?,
-        warning: weight(&mut entry, "Warning")?,
+        passing: optional_weight(&mut entry, "Passing")?.unwrap_or(1),
+        warning: optional_weight(&mut entry, "Warning")?.unwrap_or(1),
     };
     entry.finish()?;
     Ok(Some(weights))
 }
 
-/// Reads one of the two weights; the default is 1.
-fn weight(fields: &mut ObjectReader<'_>, name: &'static str) -> Result<u32, DefinitionError> {
+/// Reads one of the two weights.
+pub(super) fn optional_weight(
+    fields: &mut ObjectReader<'_>,
+    name: &'static str,
+) -> Result<Option<u32>, DefinitionError> {
     let refuse = |why: &str| {
         Err(DefinitionError::invalid(
             "service.weights",
@@ -287,10 +291,10 @@ fn weight(fields: &mut ObjectReader<'_>, name: &'static str) -> Result<u32, Defi
         ))
     };
     match fields.integer(&[name])? {
-        None => Ok(1),
+        None => Ok(None),
         Some(number) if number < 0 => refuse(&format!("{name} must be greater or equal than 0")),
         Some(number) if number > WEIGHT_MAX => refuse("DNS Weight must be between 0 and 65535"),
-        Some(number) => Ok(u32::try_from(number).unwrap_or(u32::MAX)),
+        Some(number) => Ok(u32::try_from(number).ok()),
     }
 }
 
@@ -666,7 +670,7 @@ mod tests {
         drop(parse("", &json!({"Name": "x"}), UnknownKeys::Ignore));
         while let Some(field) = read().difference(&tried).next().cloned() {
             // Skip checks, which have a separate parser, and sidecars, which have the same fields as a service.
-            let is_other = field.starts_with("Check") || field.contains("SidecarService");
+            let is_other = field.contains("Check") || field.contains("SidecarService");
             for inside in [json!({}), json!([{}])].into_iter().filter(|_| !is_other) {
                 let names = field.rsplit('.');
                 let nested = names.fold(inside, |inside, name| json!({ name: inside }));

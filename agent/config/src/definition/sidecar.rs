@@ -26,6 +26,12 @@ pub fn id_of(parent: &str) -> String {
     format!("{parent}-sidecar-proxy")
 }
 
+/// Returns the ID of the service to which the sidecar `id` belongs. The inverse of [`id_of`].
+#[must_use]
+pub fn parent_id_of(id: &str) -> Option<&str> {
+    id.strip_suffix("-sidecar-proxy")
+}
+
 /// Parses the sidecar definition of `parent`. A port of 0 in the result means that a port must still be assigned.
 pub fn parse(
     parent: &ServiceDefinition,

@@ -412,6 +412,7 @@ fn every_kind() -> Vec<CheckKind> {
             schedule,
             tls: tls.clone(),
             disable_redirects: true,
+            expectation: super::HttpExpectation::default(),
         }),
         CheckKind::Tcp(TcpCheck {
             address: address.clone(),

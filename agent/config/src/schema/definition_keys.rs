@@ -11,7 +11,7 @@ use super::schema_key::{SchemaKey, key, silent};
 ///
 /// A `static` instead of a `const`, because it refers to itself: `connect.sidecar_service` is a service definition,
 /// too.
-pub(crate) static SERVICE: [SchemaKey; 20] = [
+pub(crate) static SERVICE: [SchemaKey; 21] = [
     key("id", Text),
     key("name", Text),
     key("address", Text),
@@ -34,6 +34,7 @@ pub(crate) static SERVICE: [SchemaKey; 20] = [
     key("ports", Any),
     key("proxy", Definition(PROXY)),
     key("socket_path", Text),
+    key("tag_checks", Definitions(TAG_CHECK)),
     key("tagged_addresses", Any),
     key("tags", TextList),
     key("token", Text),
@@ -110,6 +111,8 @@ pub(crate) const CHECK: &[SchemaKey] = &[
     key("deregister_critical_service_after", Duration),
     key("disable_redirects", Bool),
     key("docker_container_id", Text),
+    key("expect_body", Text),
+    key("expect_status", Any),
     key("failures_before_critical", Int),
     key("failures_before_warning", Int),
     key("grpc", Text),
@@ -125,6 +128,7 @@ pub(crate) const CHECK: &[SchemaKey] = &[
     key("os_service", Text),
     key("output_max_size", Int),
     silent("partition", Text),
+    key("reject_body", Text),
     // `script` is unsupported. It is listed so that it is rejected with an explanation instead of as an unknown key.
     key("script", Text),
     key("service_id", Text),
@@ -139,6 +143,38 @@ pub(crate) const CHECK: &[SchemaKey] = &[
     key("token", Text),
     key("ttl", Duration),
     key("udp", Text),
+    key("warn_status", Any),
+];
+
+/// Keys of a tag check: the tag, and the keys that describe how a polled check runs.
+const TAG_CHECK: &[SchemaKey] = &[
+    key("tag", Text),
+    key("args", TextList),
+    key("body", Text),
+    key("disable_redirects", Bool),
+    key("docker_container_id", Text),
+    key("expect_body", Text),
+    key("expect_status", Any),
+    key("failures_before_critical", Int),
+    key("grpc", Text),
+    key("grpc_use_tls", Bool),
+    key("h2ping", Text),
+    key("h2ping_use_tls", Bool),
+    key("header", Any),
+    key("http", Text),
+    key("interval", Duration),
+    key("method", Text),
+    key("os_service", Text),
+    key("output_max_size", Int),
+    key("reject_body", Text),
+    key("success_before_passing", Int),
+    key("tcp", Text),
+    key("tcp_use_tls", Bool),
+    key("timeout", Duration),
+    key("tls_server_name", Text),
+    key("tls_skip_verify", Bool),
+    key("udp", Text),
+    key("warn_status", Any),
 ];
 
 /// Keys of a watch (Consul docs, "Watches").

@@ -41,6 +41,25 @@ fn script_check_is_rejected_at_load_when_scripts_are_disabled() {
 }
 
 #[test]
+fn tag_checks_and_response_conditions_are_parsed_from_files() {
+    let config = ok(r#"service {
+        name = "db"
+        check { http = "http://db/" interval = "1s" expect_status = [200, "300-399"] warn_status = 503 }
+        tag_checks { tag = "primary" http = "http://db/" interval = "1s" expect_body = "a" }
+        tag_checks { tag = "ready" http = "http://db/" interval = "1s" reject_body = "b" }
+    }"#);
+    let db = &config.services[0];
+    assert_eq!((db.tag_checks.len(), db.extensions().len()), (2, 5));
+    let of_tag =
+        |keys: &str| format!(r#"service {{ name = "db" tag_checks {{ tag = "a" {keys} }} }}"#);
+    check_error(&of_tag(r#"intervall = "1s""#), "did you mean \"interval\"");
+    let script = of_tag(r#"args = ["df"] interval = "5s""#);
+    check_error(&script, "check \"a\": Scripts are disabled on this agent");
+    let allowed = ok(&format!("enable_local_script_checks = true\n{script}"));
+    assert_eq!(allowed.services[0].tag_checks[0].tag(), "a");
+}
+
+#[test]
 fn link_local_and_agent_tls_checks_are_opt_in() {
     let checks = ok("").checks;
     assert!(!checks.link_local && !checks.agent_tls);

@@ -8,7 +8,8 @@ use serde_json::Value;
 
 use super::plan::{WatchParameters, WatchPlan};
 use crate::definition::{
-    CheckSchedule, DefinitionError, HttpCheck, ObjectReader, TargetTls, UnknownKeys,
+    CheckSchedule, DefinitionError, HttpCheck, HttpExpectation, ObjectReader, TargetTls,
+    UnknownKeys,
 };
 
 /// Default timeout of HTTP handlers.
@@ -151,6 +152,7 @@ fn http(value: &Value) -> Result<WatchHandler, DefinitionError> {
             skip_verify: fields.flag(&["tls_skip_verify"])?,
         },
         disable_redirects: false,
+        expectation: HttpExpectation::default(),
     };
     fields.finish()?;
     Ok(WatchHandler::Http(Box::new(request)))

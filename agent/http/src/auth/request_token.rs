@@ -61,12 +61,13 @@ fn bearer_token(authorization: &str) -> Option<&str> {
 }
 
 /// The routes that `weft run` and `weft services` need.
-const REGISTRATION_ROUTES: [&str; 6] = [
+const REGISTRATION_ROUTES: [&str; 7] = [
     "/v1/namespaces",
     "/v1/agent/service/register",
     "/v1/agent/service/deregister/",
     "/v1/agent/service/heartbeat/",
     "/v1/agent/service/maintenance/",
+    "/v1/agent/service/update/",
     "/v1/agent/health/service/id/",
 ];
 

@@ -293,6 +293,7 @@ impl From<LocalError> for ApiError {
         let status = match error.kind() {
             LocalErrorKind::Invalid => StatusCode::BAD_REQUEST,
             LocalErrorKind::NotFound => StatusCode::NOT_FOUND,
+            LocalErrorKind::Conflict => StatusCode::CONFLICT,
             LocalErrorKind::Failed => StatusCode::INTERNAL_SERVER_ERROR,
         };
         Self::new(status, error.reason(), error.to_string())

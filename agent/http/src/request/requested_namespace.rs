@@ -106,6 +106,7 @@ impl NamespaceUse {
             | "/v1/agent/service/deregister/"
             | "/v1/agent/service/heartbeat/"
             | "/v1/agent/service/maintenance/"
+            | "/v1/agent/service/update/"
             | "/v1/catalog/connect/"
             | "/v1/catalog/service/"
             | "/v1/health/checks/"

@@ -17,7 +17,7 @@ use http_body_util::{BodyExt, Full};
 use hyper::body::{Bytes, Incoming};
 use hyper::ext::ReasonPhrase;
 use weft_config::definition::CheckStatus;
-use weft_config::definition::{HttpCheck, TIMEOUT_DEFAULT};
+use weft_config::definition::{HttpCheck, MATCHED_BODY_BYTES, TIMEOUT_DEFAULT};
 
 use super::address_guard;
 use super::connector::CheckConnector;
@@ -54,26 +54,22 @@ pub async fn run(
     let url = without_password(&check.url);
     match fetch(check, method, output_max, check_connector).await {
         Ok(answer) => {
+            let complete = answer.body_failure.map_or(Ok(&answer.body[..]), Err);
+            let verdict = check.expectation.judge(answer.status.as_u16(), complete);
+            let cause = verdict.cause.map(|cause| format!(" ({cause})"));
+            let cause = cause.unwrap_or_default();
             let body = String::from_utf8_lossy(&answer.body);
             let body = truncate_output(&body, output_max, answer.body_size);
             let line = answer.status_line;
             (
-                status_of_response(answer.status),
-                format!("HTTP {method} {url}: {line} Output: {body}"),
+                verdict.status,
+                format!("HTTP {method} {url}: {line}{cause} Output: {body}"),
             )
         }
         Err(error) => (
             CheckStatus::Critical,
             format!("{} {url:?}: {error}", go_verb(method)),
         ),
-    }
-}
-
-fn status_of_response(status: StatusCode) -> CheckStatus {
-    match status {
-        status if status.is_success() => CheckStatus::Passing,
-        StatusCode::TOO_MANY_REQUESTS => CheckStatus::Warning,
-        _ => CheckStatus::Critical,
     }
 }
 
@@ -90,6 +86,8 @@ struct HttpCheckResponse {
     body: Vec<u8>,
     /// Number of body bytes received.
     body_size: usize,
+    /// Why the body is incomplete, unless it ended properly or reached the size limit.
+    body_failure: Option<&'static str>,
 }
 
 /// A single request made by a check, either the initial request or a request that follows a redirect.
@@ -125,7 +123,7 @@ async fn fetch(
     for _ in 0..=REDIRECTS_MAX {
         let own = own.as_ref().filter(|_| !hop.is_other_host);
         let (response, peer) = exchange(check, &hop, own, check_connector).await?;
-        let next = if check.disable_redirects {
+        let next = if check.disable_redirects || check.expectation.lists_redirect() {
             None
         } else {
             redirect(&hop.uri, &response)
@@ -138,7 +136,7 @@ async fn fetch(
                 written => written,
             };
             let left = (limit * 9 / 10).saturating_sub(began.elapsed());
-            return Ok(read(response, output_max, left.min(BODY_WAIT_MAX)).await);
+            return Ok(read(response, BodyLimits::of(check, output_max, left)).await);
         };
         let keeps_method = matches!(response.status().as_u16(), 307 | 308);
         if !keeps_method && hop.method != Method::HEAD {
@@ -247,12 +245,37 @@ fn request(
     Ok(request)
 }
 
-/// Returns the response with the part of its body that is received within `wait`.
-async fn read(
-    response: Response<Incoming>,
-    output_max: usize,
+/// How much of a response body is read.
+#[derive(Clone, Copy)]
+struct BodyLimits {
+    /// Number of bytes to keep.
+    kept: usize,
+    /// Number of bytes after which reading stops.
+    read: usize,
     wait: Duration,
-) -> HttpCheckResponse {
+}
+
+impl BodyLimits {
+    /// `left` is the time until the check must have a result.
+    fn of(check: &HttpCheck, output_max: usize, left: Duration) -> Self {
+        if check.expectation.needs_body() {
+            Self {
+                kept: MATCHED_BODY_BYTES,
+                read: MATCHED_BODY_BYTES,
+                wait: left,
+            }
+        } else {
+            Self {
+                kept: output_max,
+                read: BODY_MAX_BYTES,
+                wait: left.min(BODY_WAIT_MAX),
+            }
+        }
+    }
+}
+
+/// Returns the response with the part of its body that is received within the limits.
+async fn read(response: Response<Incoming>, limits: BodyLimits) -> HttpCheckResponse {
     let status = response.status();
     let reason = response
         .extensions()
@@ -267,24 +290,27 @@ async fn read(
     let mut body = Vec::new();
     let mut body_size = 0;
     let reading = async {
-        while body_size < BODY_MAX_BYTES {
-            // An incomplete body does not affect the result, which depends on the status code.
-            let Some(Ok(frame)) = incoming.frame().await else {
-                break;
+        while body_size < limits.read {
+            let frame = match incoming.frame().await {
+                Some(Ok(frame)) => frame,
+                Some(Err(_)) => return Some("body ended early"),
+                None => break,
             };
             if let Some(data) = frame.data_ref() {
-                let wanted = output_max.saturating_sub(body.len()).min(data.len());
+                let wanted = limits.kept.saturating_sub(body.len()).min(data.len());
                 body.extend_from_slice(&data[..wanted]);
                 body_size += data.len();
             }
         }
+        None
     };
-    // A timeout is ignored, because the result depends only on the status code.
-    let _ = tokio::time::timeout(wait, reading).await;
+    let body_failure = tokio::time::timeout(limits.wait, reading).await;
+    let body_failure = body_failure.unwrap_or(Some("body did not end within the timeout"));
     HttpCheckResponse {
         status,
         status_line,
         body,
         body_size,
+        body_failure,
     }
 }

@@ -15,6 +15,9 @@ pub(crate) trait CheckRegistry: Send + Sync + 'static {
     /// Records the result of a polled check. Ignored if the check's definition changed during the run.
     fn record_run(&self, check: &CheckDefinition, result: &RunResult, took: Duration);
 
+    /// Records the result of a tag check. Ignored if the check's definition changed during the run.
+    fn record_tag_run(&self, check: &CheckDefinition, result: &RunResult);
+
     /// Sets the status of a check that is not polled, without applying thresholds.
     fn set_status(&self, check: &CheckDefinition, status: CheckStatus, output: &str);
 

@@ -51,7 +51,18 @@ pub(crate) struct CheckRunner {
     backend: Option<Arc<dyn Backend>>,
     permits: Arc<Semaphore>,
     process_permits: Arc<Semaphore>,
-    tasks: ById<(Arc<CheckDefinition>, AbortHandle)>,
+    tasks: ById<RunningCheck>,
+    /// The tasks of tag checks, keyed by service ID.
+    tag_tasks: ById<Vec<RunningCheck>>,
+}
+
+type RunningCheck = (Arc<CheckDefinition>, AbortHandle);
+
+/// What the results of a check decide.
+#[derive(Clone, Copy)]
+enum CheckPurpose {
+    Health,
+    Tag,
 }
 
 impl CheckRunner {
@@ -64,6 +75,7 @@ impl CheckRunner {
             permits: Arc::new(Semaphore::new(CONCURRENT_RUNS_MAX)),
             process_permits: Arc::new(Semaphore::new(CONCURRENT_PROCESSES_MAX)),
             tasks: ById::default(),
+            tag_tasks: ById::default(),
         }
     }
 
@@ -94,9 +106,6 @@ impl CheckRunner {
         offset: Duration,
         container: Option<&ContainerNetwork>,
     ) {
-        let Some(runtime) = self.runtime.clone() else {
-            return;
-        };
         if self
             .tasks
             .get(&check.id)
@@ -108,9 +117,57 @@ impl CheckRunner {
         if check.kind == CheckKind::Maintenance {
             return;
         }
+        if let Some(task) = self.spawn(registry, check, CheckPurpose::Health, offset, container) {
+            self.tasks.insert(&check.id, task);
+        }
+    }
+
+    /// Replaces the tag checks of a service. Tasks of unchanged checks continue. New checks run immediately, because
+    /// their tags are absent or outdated until the first result.
+    pub(crate) fn set_tag_checks<'a, R: CheckRegistry>(
+        &mut self,
+        registry: &Arc<R>,
+        service_id: &str,
+        checks: impl Iterator<Item = &'a Arc<CheckDefinition>>,
+        container: Option<&ContainerNetwork>,
+    ) {
+        let mut old = self.tag_tasks.remove(service_id).unwrap_or_default();
+        let tasks =
+            checks.filter_map(
+                |check| match old.iter().position(|(running, _)| running == check) {
+                    Some(at) => Some(old.swap_remove(at)),
+                    None => self.spawn(
+                        registry,
+                        check,
+                        CheckPurpose::Tag,
+                        Duration::ZERO,
+                        container,
+                    ),
+                },
+            );
+        let tasks: Vec<_> = tasks.collect();
+        for (_, task) in old {
+            task.abort();
+        }
+        if !tasks.is_empty() {
+            self.tag_tasks.insert(service_id, tasks);
+        }
+    }
+
+    /// Spawns the task of a check. Returns `None` if checks are not enabled.
+    fn spawn<R: CheckRegistry>(
+        &self,
+        registry: &Arc<R>,
+        check: &Arc<CheckDefinition>,
+        purpose: CheckPurpose,
+        offset: Duration,
+        container: Option<&ContainerNetwork>,
+    ) -> Option<RunningCheck> {
+        let runtime = self.runtime.as_ref()?;
         let registry: Weak<R> = Arc::downgrade(registry);
         let task = CheckTask {
             registry,
+            purpose,
             settings: Arc::clone(&self.settings),
             connector: CheckConnector {
                 namespace: container.map(|network| {
@@ -134,10 +191,10 @@ impl CheckRunner {
         let probes = !matches!(check.kind, CheckKind::Ttl { .. } | CheckKind::Alias(_));
         let own = self.probe_runtime.as_ref().filter(|_| probes);
         let handle = own
-            .unwrap_or(&runtime)
+            .unwrap_or(runtime)
             .spawn(task.run(offset))
             .abort_handle();
-        self.tasks.insert(&check.id, (Arc::clone(check), handle));
+        Some((Arc::clone(check), handle))
     }
 
     pub(crate) fn stop(&mut self, id: &str) {
@@ -147,7 +204,11 @@ impl CheckRunner {
     }
 
     pub(crate) fn stop_all(&mut self) {
-        for (_, task) in std::mem::take(&mut self.tasks).values() {
+        let of_tags = std::mem::take(&mut self.tag_tasks);
+        for (_, task) in std::mem::take(&mut self.tasks)
+            .values()
+            .chain(of_tags.values().flatten())
+        {
             task.abort();
         }
         self.runtime = None;
@@ -163,6 +224,7 @@ impl Drop for CheckRunner {
 
 struct CheckTask {
     registry: Weak<dyn CheckRegistry>,
+    purpose: CheckPurpose,
     settings: Arc<CheckRunSettings>,
     connector: CheckConnector,
     check: Arc<CheckDefinition>,
@@ -213,7 +275,10 @@ impl CheckTask {
                 return;
             };
             let took = clock.monotonic().saturating_sub(began);
-            registry.record_run(&self.check, &result, took);
+            match self.purpose {
+                CheckPurpose::Health => registry.record_run(&self.check, &result, took),
+                CheckPurpose::Tag => registry.record_tag_run(&self.check, &result),
+            }
             drop(registry);
             tokio::time::sleep(self.check.kind.interval()).await;
         }

@@ -68,6 +68,16 @@ impl LocalStateInner {
         );
     }
 
+    /// Starts and stops tasks, so that they match the tag checks of a service.
+    pub(crate) fn run_tag_checks(self: &Arc<Self>, table: &LocalTable, service: &str) {
+        let states = table.tag_checks.of(service).iter();
+        let checks = states.map(|state| state.definition.check());
+        let network = table.container_network(service);
+        self.runners
+            .lock()
+            .set_tag_checks(self, service, checks, network);
+    }
+
     /// Runs the critical checks of a service immediately.
     pub(super) fn rerun_critical_checks(self: &Arc<Self>, service: &str) {
         let table = self.table.lock();
@@ -206,6 +216,27 @@ impl CheckRegistry for LocalStateInner {
         self.update(check, |table, now, due| {
             table.record_result(&check.id, result.status, output, now, due);
         });
+    }
+
+    fn record_tag_run(&self, check: &CheckDefinition, result: &RunResult) {
+        self.metrics.record_tag_check_run(result.outcome());
+        let mut table = self.table.lock();
+        let Some(state) = table.tag_checks.state_mut(check) else {
+            return;
+        };
+        let had_tag = state.is_passing();
+        state.record(result.status, self.output_to_keep(&result.output));
+        if state.is_passing() == had_tag {
+            return;
+        }
+        let change = if had_tag { "removed" } else { "added" };
+        let service = &check.service_id;
+        let tag = state.definition.tag();
+        tracing::info!(service.id = %service, tag.name = %tag, tag.change = change, check.status = state.status_name(), "tag check changed a tag");
+        self.metrics.count_tag_change(change);
+        table.republish(service);
+        self.touch(&table);
+        self.touch_services();
     }
 
     fn set_status(&self, check: &CheckDefinition, status: CheckStatus, output: &str) {

@@ -5,6 +5,7 @@
 mod check_status;
 pub(crate) mod inner;
 mod registrations;
+mod service_updates;
 mod sidecar_ports;
 
 use std::collections::BTreeMap;
@@ -15,13 +16,12 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
-use sha2::{Digest, Sha256};
 use tokio::sync::{Notify, watch};
 use weft_catalog::mesh;
 use weft_config::definition::CheckStatus;
 use weft_config::definition::{
-    CheckDefinition, CheckKind, RegistrationSource, ScriptCheckPolicy, ServiceDefinition,
-    service_parse,
+    CheckDefinition, CheckKind, InPlaceUpdate, RegistrationSource, ScriptCheckPolicy,
+    ServiceDefinition,
 };
 use weft_pod_records::NodeRevisions;
 use weft_proto::clock::Clock;
@@ -35,8 +35,11 @@ use crate::error::{LocalError, OpenError};
 use crate::ids::same_id;
 use crate::metrics::LocalMetrics;
 use crate::persisted::SavedCheckValidity;
-use crate::registration::{LocalCheck, LocalCounts, LocalService, RegisterOptions, ServiceHealth};
+use crate::registration::{
+    InPlaceUpdateOptions, LocalCheck, LocalCounts, LocalService, RegisterOptions, ServiceHealth,
+};
 use crate::registration_tokens::RegistrationTokens;
+use crate::service_sources::{ServiceSources, content_hash};
 use crate::store::{RegistrationStore, SaveReceiver, completeness_marker};
 use crate::table::{CheckEntry, LocalTable};
 use crate::tags::TagOverrides;
@@ -151,6 +154,30 @@ impl LocalState {
         tokio::join!(wait_until_saved(saved), shown.wait_briefly()).0
     }
 
+    /// Changes the tags, metadata and weights of a service, and of the sidecar that inherits them. Checks keep running.
+    ///
+    /// Waits like [`Self::register_service`]. Fails with [`LocalError::UnknownService`],
+    /// [`LocalError::ServiceChanged`] or [`LocalError::Definition`]. On [`LocalError::NotSaved`], the update is still
+    /// applied.
+    pub async fn update_service(
+        &self,
+        id: &str,
+        update: &InPlaceUpdate,
+        options: InPlaceUpdateOptions<'_>,
+    ) -> Result<ServiceSources, LocalError> {
+        let result = self.inner.update_service(id, update, options);
+        self.inner.metrics.count_update(match &result {
+            Ok(_) => "applied",
+            Err(LocalError::ServiceChanged(_)) => "conflict",
+            Err(_) => "rejected",
+        });
+        let (sources, saved) = result?;
+        let saved = wait_until_saved(Vec::from_iter(saved));
+        let shown = self.inner.catalog_wait(id);
+        tokio::join!(saved, shown.wait_briefly()).0?;
+        Ok(sources)
+    }
+
     /// Deregisters a service, its checks and its sidecar, first locally and then in the catalog.
     ///
     /// Fails with [`LocalError::UnknownService`] or [`LocalError::NotSaved`].
@@ -247,6 +274,7 @@ impl LocalState {
         self.inner.forget_states();
         self.inner.forget_ports();
         self.inner.forget_tags();
+        self.inner.forget_unused_overlays();
         let mut errors = Vec::new();
         for result in results {
             match result {
@@ -281,6 +309,12 @@ impl LocalState {
         let local = self.registration(id)?;
         let hash = content_hash(&local.service);
         Some((local, hash))
+    }
+
+    /// Returns a service with the sources of its tags, metadata and weights.
+    #[must_use]
+    pub fn service_sources(&self, id: &str) -> Option<ServiceSources> {
+        self.inner.table.lock().sources(id)
     }
 
     /// Returns the service registration with this ID.
@@ -533,6 +567,8 @@ impl LocalState {
             passing: of(CheckStatus::Passing),
             warning: of(CheckStatus::Warning),
             critical: of(CheckStatus::Critical),
+            overlays: table.overlays.len(),
+            passing_tag_checks: table.tag_checks.all().filter(|it| it.is_passing()).count(),
             out_of_sync: table.out_of_sync(),
             kept_unknown: self.inner.unknown_entry_policy.lock().kept_entries(),
         }
@@ -556,7 +592,7 @@ impl LocalState {
 /// Adds the saved registrations to the table.
 fn restore(
     table: &mut LocalTable,
-    saved: persisted::PersistedRegistrations,
+    mut saved: persisted::PersistedRegistrations,
     scripts: ScriptCheckPolicy,
     now: Duration,
 ) {
@@ -569,7 +605,9 @@ fn restore(
     table.sidecar_ports = saved.sidecar_ports.into_iter().collect();
     table.tags = TagOverrides::restored(saved.tags, saved.inherited_tags);
     table.assume_tags_written(&saved.services);
-    for service in &saved.services {
+    table.overlays = saved.overlays.into_iter().collect();
+    for service in &mut saved.services {
+        drop_forbidden_tag_checks(service, scripts);
         if let Err(error) = table.put_service(service, RegistrationSource::Api, false, now) {
             tracing::warn!(service.id = %service.service.id, %error, "a saved service was not restored");
         }
@@ -583,6 +621,18 @@ fn restore(
             Err(LocalError::ServiceMissing(_)) => table.orphans.push(check),
             Err(error) => {
                 tracing::warn!(check.id = %check.id, %error, "a saved check was not restored")
+            }
+        }
+    }
+}
+
+/// Removes the tag checks that were saved under a more permissive script policy.
+fn drop_forbidden_tag_checks(service: &mut ServiceDefinition, scripts: ScriptCheckPolicy) {
+    for check in std::mem::take(&mut service.tag_checks) {
+        match scripts.admit(check.check(), RegistrationSource::Api) {
+            Ok(()) => service.tag_checks.push(check),
+            Err(error) => {
+                tracing::warn!(service.id = %service.service.id, tag.name = check.tag(), %error, "a saved tag check was not restored");
             }
         }
     }
@@ -611,11 +661,4 @@ fn ignore_unknown(
         Err(LocalError::UnknownCheck(_)) => Ok(Vec::new()),
         other => other,
     }
-}
-
-/// Hashes the service's JSON form, which has sorted keys. The record cannot be hashed directly, because its maps have
-/// no stable order.
-fn content_hash(service: &v1::Service) -> String {
-    let digest = Sha256::digest(service_parse::to_value(service, "").to_string());
-    hex::encode(&digest[..8])
 }

@@ -28,7 +28,7 @@ impl LocalStateInner {
         let sidecar = sidecar.map(|sidecar| self.with_sidecar_port(&table, sidecar));
         let sidecar = sidecar.transpose()?;
         let both: Vec<_> = [definition].into_iter().chain(&sidecar).collect();
-        for check in both.iter().flat_map(|one| &one.checks) {
+        for check in definition.all_checks() {
             self.config.script_checks.admit(check, options.source)?;
         }
         table.check_capacity(&both)?;
@@ -75,6 +75,7 @@ impl LocalStateInner {
             })
             .map(|check| check.id.as_str())
             .collect();
+        let overlay_saved = self.adapt_overlay(table, definition, options.source);
         let removed = table.put_service(
             definition,
             options.source,
@@ -83,7 +84,7 @@ impl LocalStateInner {
         )?;
         // Save the tags first, so that a saved service always has its tags on disk.
         self.save_tags(table);
-        let mut waits = Vec::new();
+        let mut waits = Vec::from_iter(overlay_saved);
         waits.extend(
             respelled
                 .service
@@ -121,11 +122,15 @@ impl LocalStateInner {
         for check in &definition.checks {
             self.run_check(table, &check.id);
         }
+        self.run_tag_checks(table, id);
         Ok(waits)
     }
 
     /// Deregisters a service and the sidecar that was registered with it.
-    pub(crate) fn remove_service(&self, id: &str) -> Result<Vec<SaveReceiver>, LocalError> {
+    pub(crate) fn remove_service(
+        self: &Arc<Self>,
+        id: &str,
+    ) -> Result<Vec<SaveReceiver>, LocalError> {
         let mut table = self.table.lock();
         let mut waits = self.remove_one(&mut table, id)?;
         let sidecar = sidecar::id_of(id);
@@ -142,7 +147,7 @@ impl LocalStateInner {
     }
 
     fn remove_one(
-        &self,
+        self: &Arc<Self>,
         table: &mut LocalTable,
         id: &str,
     ) -> Result<Vec<SaveReceiver>, LocalError> {
@@ -167,6 +172,8 @@ impl LocalStateInner {
             .into_iter()
             .collect();
         waits.extend(self.forget_port(table, id));
+        waits.extend(self.forget_overlay(table, id));
+        self.run_tag_checks(table, id);
         waits.extend(checks.iter().flat_map(|check| self.forget_check(check)));
         Ok(waits)
     }

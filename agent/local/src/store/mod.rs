@@ -72,6 +72,7 @@ struct PendingChanges {
 struct PendingChange {
     /// New JSON content, or `None` to remove the object.
     content: Option<String>,
+    needs_sync: bool,
     waiters: Vec<oneshot::Sender<Result<(), String>>>,
 }
 
@@ -123,6 +124,34 @@ impl RegistrationStore {
 
     /// Queues `object` to be written. Changes of the same object take effect in the order of the calls.
     pub(super) fn save(&self, kind: SavedObjectKind, id: &str, object: &Value) -> SaveReceiver {
+        self.write(kind, id, Some(object), kind != SavedObjectKind::State)
+    }
+
+    /// Queues the removal of an object. Does nothing if it does not exist.
+    pub(super) fn remove(&self, kind: SavedObjectKind, id: &str) -> SaveReceiver {
+        self.write(kind, id, None, kind != SavedObjectKind::State)
+    }
+
+    /// Saves `object`, or removes the object if it is `None`. Unlike other changes, this is synced for every `kind`.
+    pub(super) fn write_synced(
+        &self,
+        kind: SavedObjectKind,
+        id: &str,
+        object: Option<&Value>,
+    ) -> SaveReceiver {
+        self.write(kind, id, object, true)
+    }
+
+    fn write(
+        &self,
+        kind: SavedObjectKind,
+        id: &str,
+        object: Option<&Value>,
+        needs_sync: bool,
+    ) -> SaveReceiver {
+        let Some(object) = object else {
+            return self.enqueue(kind, id, None, needs_sync);
+        };
         let text = match sealed_object::encode(&self.sealing, &object.to_string()) {
             Ok(text) => text,
             Err(error) => return refused(error.to_string()),
@@ -134,12 +163,7 @@ impl RegistrationStore {
                 "it has {size} bytes, more than the limit of {most}"
             ));
         }
-        self.enqueue(kind, id, Some(text))
-    }
-
-    /// Queues the removal of an object. Does nothing if it does not exist.
-    pub(super) fn remove(&self, kind: SavedObjectKind, id: &str) -> SaveReceiver {
-        self.enqueue(kind, id, None)
+        self.enqueue(kind, id, Some(text), needs_sync)
     }
 
     /// Moves an invalid object to a separate `.corrupt` file and logs the reason.
@@ -166,11 +190,18 @@ impl RegistrationStore {
         (of(&self.shared.changes), of(&self.shared.syncs))
     }
 
-    fn enqueue(&self, kind: SavedObjectKind, id: &str, content: Option<String>) -> SaveReceiver {
+    fn enqueue(
+        &self,
+        kind: SavedObjectKind,
+        id: &str,
+        content: Option<String>,
+        needs_sync: bool,
+    ) -> SaveReceiver {
         let (waiter, saved) = oneshot::channel();
         let mut queue = self.shared.queue.lock();
         let change = queue.pending.entry((kind, id.to_owned())).or_default();
         change.content = content;
+        change.needs_sync |= needs_sync;
         change.waiters.push(waiter);
         self.shared.wake.notify_one();
         saved
@@ -290,9 +321,7 @@ impl RegistrationStoreWriter {
             .iter()
             .map(|(key, change)| (key, change.content.as_deref()))
             .collect();
-        let durable = round
-            .keys()
-            .any(|(kind, _)| *kind != SavedObjectKind::State);
+        let durable = round.values().any(|change| change.needs_sync);
         let write_result = self.log.append(&changes, durable).map_err(|error| {
             tracing::error!(%error, changes = changes.len(), "cannot save registrations");
             error.to_string()

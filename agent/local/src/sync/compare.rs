@@ -12,7 +12,6 @@ use std::sync::Arc;
 use weft_proto::v1;
 
 use crate::ids::{ById, lowercase_id, same_id};
-use crate::registration::LocalService;
 use crate::table::{DeregisteredEntry, LocalTable};
 use crate::unknown_entries::UnknownEntryPolicy;
 
@@ -192,14 +191,10 @@ fn adopt_tags(table: &mut LocalTable, remote: &CatalogNodeRows) {
     for (id, tags) in changed {
         let revision = table.next_revision();
         if let Some(entry) = table.services.get_mut(&id) {
-            let service = v1::Service {
-                tags,
-                ..entry.local.service.clone()
-            };
-            entry.local = Arc::new(LocalService {
-                service,
-                ..LocalService::clone(&entry.local)
-            });
+            // The adopted tags also replace the registered tags, so that a later update of the metadata keeps them.
+            for local in [&mut entry.local, &mut entry.registered] {
+                Arc::make_mut(local).service.tags.clone_from(&tags);
+            }
             entry.revision = revision;
         }
     }

@@ -114,6 +114,9 @@ impl LocalState {
         for id in table.checks.keys() {
             self.inner.run_check(&table, id);
         }
+        for id in table.tag_checks.service_ids() {
+            self.inner.run_tag_checks(&table, id);
+        }
     }
 }
 

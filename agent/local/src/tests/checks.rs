@@ -17,7 +17,7 @@ use crate::check::{http, tcp};
 
 /// Starts a server that sends the next entry of `answers` on each connection, repeating the last entry. Returns the
 /// server's address and a receiver for the requests.
-async fn target(answers: Vec<String>) -> (String, mpsc::UnboundedReceiver<String>) {
+pub(super) async fn target(answers: Vec<String>) -> (String, mpsc::UnboundedReceiver<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let (seen, requests) = mpsc::unbounded_channel();
@@ -55,14 +55,14 @@ fn complete(request: &[u8]) -> bool {
     body.len() >= length.map_or(0, |length| length.parse().unwrap())
 }
 
-fn answer(status: &str, extra: &str, body: &str) -> String {
+pub(super) fn answer(status: &str, extra: &str, body: &str) -> String {
     format!(
         "HTTP/1.1 {status}\r\nContent-Length: {}\r\nConnection: close\r\n{extra}\r\n{body}",
         body.len()
     )
 }
 
-async fn run_http(value: Value, output_max: usize) -> (CheckStatus, String) {
+pub(super) async fn run_http(value: Value, output_max: usize) -> (CheckStatus, String) {
     let mut body = json!({"Name": "c", "Interval": "1s"});
     body.as_object_mut()
         .unwrap()

@@ -3,6 +3,7 @@
 mod alias;
 mod checks;
 mod corpora;
+mod expectations;
 mod kinds;
 mod permissions;
 mod persistence;
@@ -11,5 +12,7 @@ mod scripts;
 mod sidecar;
 mod supervised;
 mod sync;
+mod tag_checks;
 mod tags;
+mod updates;
 mod world;

@@ -490,7 +490,7 @@ const ACME_CERTIFICATE: &[SettingRow] = &[
 pub(super) const REGISTRATION: &[SettingRow] = &[
     applied(
         "ID Name Tags Address Port Meta TaggedAddresses EnableTagOverride SocketPath Check \
-         Checks",
+         Checks TagChecks",
     ),
     // The ACL token used for the registration.
     applied("Token"),

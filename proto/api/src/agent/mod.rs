@@ -9,4 +9,5 @@ pub mod host;
 pub mod members;
 pub mod metrics;
 pub mod own_tokens;
+pub mod service_sources;
 pub mod views;

@@ -11,6 +11,7 @@ use weft_config::definition::{CheckDefinition, CheckStatus, RegistrationSource, 
 use weft_proto::json::{JsonObject, records};
 use weft_proto::v1;
 
+use super::agent_service::with_applied;
 use crate::request::body::schemas;
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
@@ -56,12 +57,13 @@ pub(crate) async fn register(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     if check.token.is_empty() {
         call.sent_token().clone_into(&mut check.token);
     }
+    let reply = with_applied(ApiReply::empty(), check.extensions());
     call.api
         .deps
         .local
         .register_check(check, RegistrationSource::Api)
         .await?;
-    Ok(ApiReply::empty())
+    Ok(reply)
 }
 
 pub(crate) async fn deregister(call: ApiCall) -> Result<ApiReply, ApiError> {

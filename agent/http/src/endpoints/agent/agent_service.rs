@@ -5,7 +5,6 @@
 //!
 //! See the Consul HTTP API docs, "Service - Agent".
 
-use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 
 use http::StatusCode;
@@ -22,8 +21,8 @@ use weft_proto::json::{JsonObject, JsonWriter, records};
 use weft_proto::service_name::qualified;
 use weft_proto::v1;
 
+use super::service_view::ServiceView;
 use super::{agent_check, host_access};
-use crate::endpoints::config::merge_central_config;
 use crate::endpoints::namespace;
 use crate::request::body::{mesh_fields, schemas};
 use crate::request::call::{ApiCall, parse_bool};
@@ -33,7 +32,7 @@ use crate::request::reply::ApiReply;
 use crate::request::rows::RowSelection;
 use crate::request::warnings::with_warnings;
 
-const CONTENT_HASH: HeaderName = HeaderName::from_static("x-consul-contenthash");
+const APPLIED: HeaderName = HeaderName::from_static("x-weft-applied");
 const REASON: HeaderName = HeaderName::from_static("x-consul-reason");
 /// Plain text content type without a charset, matching Consul's responses on these endpoints.
 const PLAIN: HeaderValue = HeaderValue::from_static("text/plain");
@@ -78,6 +77,7 @@ pub(crate) async fn register(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     };
     keep_token(&mut definition, token);
     let subject = format!("service {}", definition.service.id);
+    let reply = with_applied(ApiReply::empty(), definition.extensions());
     let replace = call.query.get("replace-existing-checks");
     let options = RegisterOptions {
         replace_existing_checks: replace
@@ -93,7 +93,7 @@ pub(crate) async fn register(mut call: ApiCall) -> Result<ApiReply, ApiError> {
         .iter()
         .filter(|notice| !call.has_warning_about(&notice.field))
         .map(|notice| notice.message_for(&subject));
-    Ok(with_warnings(ApiReply::empty(), warnings.collect()))
+    Ok(with_warnings(reply, warnings.collect()))
 }
 
 /// Checks the permissions for a registration.
@@ -150,7 +150,7 @@ pub(super) fn require_write(call: &ApiCall, id: &str) -> Result<(), ApiError> {
 }
 
 /// Returns `true` if the caller may read the service. Handlers treat an unreadable service as nonexistent.
-fn may_read(call: &ApiCall, service: &v1::Service) -> bool {
+pub(super) fn may_read(call: &ApiCall, service: &v1::Service) -> bool {
     call.guard
         .may_read(AclResource::Service, service.qualified_name().as_bytes())
 }
@@ -208,6 +208,7 @@ pub(crate) async fn get(call: ApiCall) -> Result<ApiReply, ApiError> {
     let id = call.required_name("Missing service ID")?;
     let known = call.query.get("hash").unwrap_or_default();
     let wait = options::wait(&call.query)?;
+    let with_sources = flag(&call, "sources", "http.sources.invalid")?;
     if !known.is_empty() {
         let _slot = call.api.blocking_queries.enter(&call.api.limits(), None)?;
         tokio::select! {
@@ -217,39 +218,47 @@ pub(crate) async fn get(call: ApiCall) -> Result<ApiReply, ApiError> {
         }
         call.renew_permissions().await?;
     }
-    let Some((service, hash)) = merged_service(&call, &id).await else {
+    let Some(view) = ServiceView::find(&call, &id).await else {
         return Err(ApiError::not_found(
             "local.service.unknown",
             format!("unknown service ID: {id}"),
         ));
     };
-
-    let datacenter = &call.api.deps.info.datacenter;
-    let reply = ApiReply::json_from(|json| {
-        records::agent_service(json, &service, datacenter, |json| {
-            json.key("ContentHash").string(&hash);
-        });
-    });
-    Ok(reply.with(CONTENT_HASH, header(&hash)))
+    let reply = view.reply(&call, with_sources);
+    Ok(with_applied(reply, with_sources.then_some("sources")))
 }
 
-/// Returns a local service and its content hash, or `None` if the service is unknown or the caller may not read it. For
-/// a sidecar, settings from config entries are merged in.
-async fn merged_service(call: &ApiCall, id: &str) -> Option<(v1::Service, String)> {
-    let found = call.api.deps.local.service(id);
-    let (local, hash) = found.filter(|(local, _)| may_read(call, &local.service))?;
-    let Some(merged) = merge_central_config::of_local_sidecar(call, &local.service).await else {
-        return Some((local.service.clone(), hash));
-    };
-    let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one((hash, &merged.proxy_json));
-    Some((merged, format!("{hash:016x}")))
+/// Parses a query parameter that is true if it has no value.
+pub(super) fn flag(call: &ApiCall, name: &str, reason: &'static str) -> Result<bool, ApiError> {
+    match call.query.get(name) {
+        None => Ok(false),
+        Some("") => Ok(true),
+        Some(text) => parse_bool(text).ok_or_else(|| {
+            let message = format!("Invalid value for {name}: {text:?} is neither true nor false");
+            ApiError::bad_request(reason, message)
+        }),
+    }
+}
+
+/// Names the parameters and fields that were honoured, so that a client can tell this agent from an older agent that
+/// ignores them.
+pub(super) fn with_applied(
+    reply: ApiReply,
+    names: impl IntoIterator<Item = &'static str>,
+) -> ApiReply {
+    let names = Vec::from_iter(names).join(", ");
+    if names.is_empty() {
+        reply
+    } else {
+        reply.with(APPLIED, header(&names))
+    }
 }
 
 async fn wait_for_other_hash(call: &ApiCall, id: &str, known: &str) {
     let mut changes = call.api.deps.local.services_changed();
-    while let Some((service, _)) = merged_service(call, id)
+    while let Some(ServiceView { service, .. }) = ServiceView::find(call, id)
         .await
-        .filter(|(_, hash)| hash == known)
+        .filter(|view| view.hash == known)
     {
         tokio::select! {
             changed = changes.changed() => if changed.is_err() { return },
@@ -258,7 +267,7 @@ async fn wait_for_other_hash(call: &ApiCall, id: &str, known: &str) {
     }
 }
 
-fn header(text: &str) -> HeaderValue {
+pub(super) fn header(text: &str) -> HeaderValue {
     HeaderValue::from_str(text).unwrap_or(HeaderValue::from_static(""))
 }
 

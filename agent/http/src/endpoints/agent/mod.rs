@@ -13,6 +13,8 @@ pub(crate) mod host;
 pub(crate) mod host_access;
 pub(crate) mod monitor;
 pub(crate) mod self_check;
+pub(crate) mod service_update;
+mod service_view;
 pub(crate) mod telemetry;
 pub(crate) mod views_endpoint;
 

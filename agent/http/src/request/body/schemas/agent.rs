@@ -11,10 +11,18 @@ pub(crate) static SERVICE: BodySchema = BodySchema {
     nested: &[
         ("Check", Object(&SERVICE_CHECK)),
         ("Checks", Object(&SERVICE_CHECK)),
+        ("TagChecks", Object(&TAG_CHECK)),
         ("Connect", Object(&CONNECT)),
     ],
     unsupported: &[("Partition", ONLY_DEFAULT_PARTITION)],
     includes: &[&SERVICE_FIELDS],
+    ..BodySchema::EMPTY
+};
+
+pub(crate) static SERVICE_UPDATE: BodySchema = BodySchema {
+    values: &["AddTags", "RemoveTags", "SetMeta", "RemoveMeta"],
+    nested: &[("Weights", Object(&WEIGHTS))],
+    is_strict: true,
     ..BodySchema::EMPTY
 };
 
@@ -90,6 +98,13 @@ static SERVICE_CHECK: BodySchema = BodySchema {
     ..BodySchema::EMPTY
 };
 
+/// A tag check. The parser rejects the fields that apply only to health checks.
+static TAG_CHECK: BodySchema = BodySchema {
+    values: &["Tag"],
+    includes: &[&CHECK],
+    ..BodySchema::EMPTY
+};
+
 static CHECK_FIELDS: BodySchema = BodySchema {
     values: &[
         "ID",
@@ -106,6 +121,10 @@ static CHECK_FIELDS: BodySchema = BodySchema {
         "Header",
         "Body",
         "DisableRedirects",
+        "ExpectStatus",
+        "WarnStatus",
+        "ExpectBody",
+        "RejectBody",
         "TLSServerName",
         "TLSSkipVerify",
         "TCP",

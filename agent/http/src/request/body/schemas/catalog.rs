@@ -8,6 +8,7 @@ use crate::request::body::schema::ValueType::{Duration, List, Text};
 
 const IMPORTED_BY_PEERING: &str = "the records of a peer are only written by its peering";
 const NOT_STORED: &str = "the catalog does not store it";
+const RUN_BY_AGENTS: &str = "only agents run checks: register the service with an agent";
 
 pub(crate) static REGISTER: BodySchema = BodySchema {
     values: &["NodeMeta", "SkipNodeUpdate", "Namespace"],
@@ -52,6 +53,7 @@ static SERVICE: BodySchema = BodySchema {
     values: &["Service"],
     nested: &[("Connect", Object(&CONNECT))],
     tolerated: &[("ContentHash", Text), ("Datacenter", Text)],
+    unsupported: &[("TagChecks", RUN_BY_AGENTS)],
     includes: &[&SERVICE_FIELDS, &RECORD_FIELDS],
     ..BodySchema::EMPTY
 };
@@ -80,7 +82,17 @@ static CHECK: BodySchema = BodySchema {
         "Namespace",
     ],
     nested: &[("Definition", Object(&CHECK_DEFINITION))],
-    includes: &[&RECORD_FIELDS],
+    includes: &[&RECORD_FIELDS, &HTTP_EXPECTATION],
+    ..BodySchema::EMPTY
+};
+
+static HTTP_EXPECTATION: BodySchema = BodySchema {
+    unsupported: &[
+        ("ExpectStatus", RUN_BY_AGENTS),
+        ("WarnStatus", RUN_BY_AGENTS),
+        ("ExpectBody", RUN_BY_AGENTS),
+        ("RejectBody", RUN_BY_AGENTS),
+    ],
     ..BodySchema::EMPTY
 };
 
@@ -123,6 +135,7 @@ static CHECK_DEFINITION: BodySchema = BodySchema {
         ("AliasService", NOT_STORED),
         ("SessionName", NOT_STORED),
     ],
+    includes: &[&HTTP_EXPECTATION],
     ..BodySchema::EMPTY
 };
 
