@@ -129,7 +129,7 @@ async fn is_disabled(client: &AgentHttpClient, service: Option<&str>) -> bool {
 }
 
 /// Suggests a service instance that is registered on the agent when `key` is unknown.
-async fn instance_hint(client: &AgentHttpClient, key: &str) -> Option<String> {
+pub(crate) async fn instance_hint(client: &AgentHttpClient, key: &str) -> Option<String> {
     let instances: BTreeMap<String, ServiceInstanceEntry> =
         optional_get(client, "/v1/agent/services", &[]).await?;
     let written = ServiceName::from_key(client.namespace(), key);

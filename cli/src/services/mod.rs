@@ -1,23 +1,29 @@
-//! `weft services register|deregister`. See `service_list` for `list`, and `peered_services` for the peering
+//! `weft services register|deregister`, and the other subcommands of `weft services`. See `service_list` for `list`, and `peered_services` for the peering
 //! subcommands.
 
+mod show;
+mod update;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use serde_json::{Map, Value, json};
 use weft_config::FileService;
 use weft_proto::service_name::key_in;
 
-use super::client::{AgentHttpClient, ClientArgs};
+use super::absent_objects::with_hint;
+use super::client::{AgentHttpClient, AgentResponse, ClientArgs};
 use super::failure::{CliExit, CliFailure, CliResult};
+use super::maint::instance_hint;
 use super::output::{self, OutputFormat, field_in_any_case};
 use super::peered_services::{self, ExportArgs, PeeredServicesArgs};
 use super::service_list::{self, ServiceListArgs};
 use super::service_names::{KnownNamespaces, locate};
 
-/// List, register and deregister services, and share them with peers
+/// List, register, update and deregister services, and share them with peers
 #[derive(clap::Args)]
 #[command(
-    after_help = "Examples:\n  weft services list\n  weft services register web.hcl\n  weft services deregister -id=web"
+    after_help = "Examples:\n  weft services list\n  weft services register web.hcl\n  weft services update web -add-tag=canary\n  weft services deregister -id=web"
 )]
 pub struct ServicesCommandArgs {
     #[command(subcommand)]
@@ -60,6 +66,21 @@ enum ServicesSubcommand {
         after_help = "Examples:\n  weft services register -name=web -port=8080 -tag=v2\n  weft services register web.hcl db.json"
     )]
     Register(ServiceRegisterArgs),
+    /// Show the tags, metadata and weights of an instance on the agent, and where each comes from
+    ///
+    /// A value comes from the definition, from weft services update, or from a tag check. The command also lists the
+    /// tag checks with their results.
+    #[command(after_help = "Examples:\n  weft services show web\n  weft services show web -o json")]
+    Show(show::ServiceShowArgs),
+    /// Change the tags, metadata or weights of an instance on the agent, without registering it again
+    ///
+    /// Checks, sessions and connections are not affected. The changes survive reloads and restarts of the agent, until
+    /// -reset or a new registration through the API discards them. Run the command on the instance's machine, or select
+    /// its agent with -http-addr.
+    #[command(
+        after_help = "Examples:\n  weft services update web -add-tag=canary -meta=version=2\n  weft services update web -passing-weight=10\n  weft services update web -reset"
+    )]
+    Update(update::ServiceUpdateArgs),
 }
 
 #[derive(clap::Args)]
@@ -125,6 +146,12 @@ pub fn run(args: ServicesCommandArgs) -> CliResult {
         ServicesSubcommand::Deregister(args) => {
             super::with_client(&args.client, |client| deregister(client, &args))
         }
+        ServicesSubcommand::Show(args) => {
+            super::with_client(&args.client, |client| show::run(client, &args))
+        }
+        ServicesSubcommand::Update(args) => {
+            super::with_client(&args.client, |client| update::run(client, &args))
+        }
         ServicesSubcommand::Export(args) => peered_services::export(&args),
         ServicesSubcommand::ExportedServices(args) => peered_services::exported(&args),
         ServicesSubcommand::ImportedServices(args) => peered_services::imported(&args),
@@ -157,6 +184,7 @@ async fn register(client: AgentHttpClient, args: &ServiceRegisterArgs) -> CliRes
             service.registration.to_string(),
         );
         sent.await
+            .and_then(|response| require_extensions(&service, &response))
             .map_err(|failure| with_registered_services(failure, &done))?;
         if client.format() == OutputFormat::Table {
             output::line(format!("Registered service: {}", service.name))?;
@@ -164,6 +192,59 @@ async fn register(client: AgentHttpClient, args: &ServiceRegisterArgs) -> CliRes
         done.push(service.id);
     }
     print_service_ids(&client, &done, "registered")
+}
+
+/// Fails if the agent did not confirm the fields that Consul and weft 0.2 ignore.
+fn require_extensions(service: &FileService, response: &AgentResponse) -> CliResult {
+    let applied = response.headers.get("x-weft-applied");
+    let applied = applied.and_then(|names| names.to_str().ok());
+    let applied: Vec<_> = applied
+        .unwrap_or_default()
+        .split(',')
+        .map(str::trim)
+        .collect();
+    let mut ignored = service.extensions.clone();
+    ignored.retain(|name| !applied.contains(name));
+    if ignored.is_empty() {
+        return Ok(());
+    }
+    let ignored = Vec::from_iter(ignored).join(", ");
+    Err(CliFailure::new(
+        CliExit::Negative,
+        format!(
+            "the agent registered {} without {ignored}, because it is older than this command: upgrade the agent and register the service again, or deregister the service",
+            service.id
+        ),
+    ))
+}
+
+fn agent_too_old(action: &str) -> CliFailure {
+    CliFailure::new(CliExit::Negative, format!("this agent cannot {action}"))
+        .hint("the agent is older than this command: upgrade it")
+}
+
+/// Adds a hint to `failure` if the instance `id` is not registered with the agent.
+async fn with_instance_hint(client: &AgentHttpClient, id: &str, failure: CliFailure) -> CliFailure {
+    if !failure.has_exit(CliExit::NotFound) {
+        return failure;
+    }
+    let hint = instance_hint(client, id).await.unwrap_or_else(|| {
+        "only the agent of the instance's machine knows the instance: \
+         select that agent with -http-addr, and check the token"
+            .to_owned()
+    });
+    with_hint(failure, Some(hint))
+}
+
+/// Parses the values of `-meta`.
+fn meta_pairs(pairs: &[String]) -> Result<BTreeMap<String, String>, CliFailure> {
+    let pairs = pairs.iter().map(|pair| {
+        let (key, value) = pair
+            .split_once('=')
+            .ok_or_else(|| CliFailure::usage(format!("-meta {pair:?} is not key=value")))?;
+        Ok((key.to_owned(), value.to_owned()))
+    });
+    pairs.collect()
 }
 
 /// Resolves a service's namespace from its definition, from a prefix such as `shop/db`, or from `-namespace`. Returns
@@ -278,14 +359,8 @@ fn from_flags(name: &str, args: &ServiceRegisterArgs) -> Result<FileService, Cli
     set("Kind", args.kind.as_ref().map(|kind| json!(kind)));
     set("Port", args.port.map(|port| json!(port)));
     set("Tags", (!args.tag.is_empty()).then(|| json!(args.tag)));
-    let mut meta = Map::new();
-    for pair in &args.meta {
-        let (key, value) = pair
-            .split_once('=')
-            .ok_or_else(|| CliFailure::usage(format!("-meta {pair:?} is not key=value")))?;
-        meta.insert(key.to_owned(), json!(value));
-    }
-    set("Meta", (!meta.is_empty()).then_some(meta.into()));
+    let meta = meta_pairs(&args.meta)?;
+    set("Meta", (!meta.is_empty()).then(|| json!(meta)));
     let mut tagged = Map::new();
     for pair in &args.tagged_address {
         let bad = || CliFailure::usage(format!("-tagged-address {pair:?} is not tag=address:port"));
@@ -304,6 +379,7 @@ fn from_flags(name: &str, args: &ServiceRegisterArgs) -> Result<FileService, Cli
         id: id.unwrap_or(name).to_owned(),
         name: name.to_owned(),
         registration: Value::Object(service),
+        extensions: BTreeSet::new(),
     })
 }
 
