@@ -25,6 +25,7 @@ mod prepared_queries;
 mod reload;
 mod restart;
 mod service_manager;
+mod services;
 mod settings;
 mod telemetry;
 mod trouble;

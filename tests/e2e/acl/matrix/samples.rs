@@ -152,6 +152,7 @@ pub(crate) const SAMPLES: &[Sample] = &[
     hide("/v1/agent/service/", "{service}", WEB_READ, "ContentHash"),
     deny("PUT", "/v1/agent/service/register", "", r#"{"ID":"registered","Name":"web"}"#, WEB_WRITE),
     deny("PUT", "/v1/agent/service/deregister/", "{service}", "", WEB_WRITE),
+    deny("PUT", "/v1/agent/service/update/", "{service}", r#"{"AddTags":["a"]}"#, WEB_WRITE),
     deny("PUT", "/v1/agent/service/heartbeat/", "{service}", "", WEB_WRITE),
     deny("PUT", "/v1/agent/service/maintenance/", "{service}?enable=false", "", WEB_WRITE),
     deny("GET", "/v1/agent/health/service/name/", "web", "", WEB_READ),
