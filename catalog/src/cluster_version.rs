@@ -12,7 +12,8 @@
 ///   Consul, namespaces, reassignment of a service's former virtual address, group join tokens, and machine records.
 /// - Version 7 adds credentials in revocation records, leaf certificate records, additional namespaces in join tokens,
 ///   Docker hosts with their grants of namespaces, ACME certificate profiles, unauthenticated sources of intentions,
-///   weights in TCP routes, TTLs of keys, and the history of keys and config entries.
+///   weights in TCP routes, TTLs of keys, the history of keys and config entries, glob rules in ACL policies, and
+///   prepared queries that merge datacenters and peers.
 ///
 /// To add a command, increment this number and set the command's version in `required_cluster_version`.
 ///

@@ -120,6 +120,9 @@ fn discovery_rules(rules: Vec<v1::AclRule>) -> Vec<v1::AclRule> {
             AclRuleResource::Node
                 | AclRuleResource::Service
                 | AclRuleResource::NamespacedService
+                | AclRuleResource::NodeGlob
+                | AclRuleResource::ServiceGlob
+                | AclRuleResource::NamespacedServiceGlob
                 | AclRuleResource::Query
         );
         if is_about_discovery && !reads.contains(&rule) {

@@ -93,15 +93,18 @@ impl CatalogState {
         rules.iter().filter_map(written_service).collect()
     }
 
-    /// Returns `true` if a token can request leaf certificates through a prefix rule, rather than only for explicitly
-    /// named services.
+    /// Returns `true` if a token can request leaf certificates through a prefix or glob rule, rather than only for
+    /// explicitly named services.
     #[must_use]
     pub fn writes_unnamed_services(&self, token: &v1::AclToken, datacenter: &str) -> bool {
         self.token_rules(token, datacenter).iter().any(|rule| {
             rule.access() == AclRuleAccess::Write
                 && matches!(
                     rule.resource(),
-                    AclRuleResource::Service | AclRuleResource::NamespacedService
+                    AclRuleResource::Service
+                        | AclRuleResource::NamespacedService
+                        | AclRuleResource::ServiceGlob
+                        | AclRuleResource::NamespacedServiceGlob
                 )
                 && written_service(rule).is_none()
         })

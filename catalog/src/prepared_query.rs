@@ -5,6 +5,7 @@
 //!
 //! See the Consul HTTP API, "Prepared queries".
 
+mod merge;
 mod template;
 
 use weft_proto::service_name::ServiceName;
@@ -14,6 +15,8 @@ use crate::read::StateReader;
 use crate::service_instance::InstanceHealth;
 
 pub use crate::prepared_query_name::{NAME_BYTES_MAX, is_template};
+pub(crate) use merge::as_failover;
+pub use merge::{ALL_SOURCES, MERGE_NAMES_MAX, check_merge};
 pub use template::{TemplateRegexCache, render};
 
 /// Maximum number of prepared queries in a cluster.
@@ -68,6 +71,7 @@ pub fn check(query: &PreparedQuery) -> Result<(), PreparedQueryError> {
         let text = "Targets cannot be populated with NearestN or Datacenters".to_owned();
         return Err(invalid("query.failover", text));
     }
+    check_merge(query)?;
     template::check(query)
 }
 

@@ -135,7 +135,10 @@ impl CatalogState {
                 rule.access() == AclRuleAccess::Write
                     && matches!(
                         rule.resource(),
-                        AclRuleResource::Node | AclRuleResource::Acl | AclRuleResource::Operator
+                        AclRuleResource::Node
+                            | AclRuleResource::NodeGlob
+                            | AclRuleResource::Acl
+                            | AclRuleResource::Operator
                     )
             });
             !rules.is_empty()

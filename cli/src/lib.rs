@@ -81,6 +81,7 @@ mod plan_text;
 pub mod progress;
 pub mod proxy_list;
 mod proxy_wait;
+pub mod query;
 pub mod redirect;
 pub mod reload;
 mod request_tap;

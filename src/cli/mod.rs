@@ -36,7 +36,7 @@ use weft_cli::{
     acl, acme, apply, argv, audit, ca, canary, catalog, changes, config, debug, edges, event,
     explain, force_leave, info, init, intention, join, join_token, keygen, keyring, kv, leave,
     lock, login, machine, maint, members, migrate, monitor, namespace, nodes, operator, peering,
-    reload, revoke, rtt, run, services, session, status, tap, tls, validate, views, watch,
+    query, reload, revoke, rtt, run, services, session, status, tap, tls, validate, views, watch,
 };
 
 use version::ProgramName;
@@ -121,6 +121,7 @@ enum TopLevelCommand {
     Operator(operator::OperatorArgs),
     Peering(peering::PeeringArgs),
     Proxy(proxy::ProxyCommandArgs),
+    Query(query::QueryArgs),
     Recover(recover::RecoverArgs),
     Reload(reload::ReloadArgs),
     Revoke(revoke::RevokeArgs),
@@ -365,6 +366,7 @@ fn run_command(verb: TopLevelCommand, program: ProgramName) -> CliResult {
         TopLevelCommand::Operator(args) => operator::run(args),
         TopLevelCommand::Peering(args) => peering::run(args),
         TopLevelCommand::Proxy(args) => proxy::run(args),
+        TopLevelCommand::Query(args) => query::run(args),
         TopLevelCommand::Recover(args) => recover::run(args),
         TopLevelCommand::Reload(args) => reload::run(args),
         TopLevelCommand::Revoke(args) => revoke::run(args),

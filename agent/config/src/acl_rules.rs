@@ -5,6 +5,8 @@
 //! See "ACL rules" in the Consul docs.
 
 #[cfg(test)]
+mod glob_tests;
+#[cfg(test)]
 mod namespace_tests;
 #[cfg(test)]
 mod tests;
@@ -12,6 +14,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use weft_base::{likely_edits, nearest_name};
+use weft_catalog::acl::{GlobPattern, glob_resource};
 use weft_proto::service_name::{DEFAULT_NAMESPACE, InvalidNamespace, parse_namespace};
 use weft_proto::v1::{AclRule, AclRuleAccess, AclRuleResource};
 
@@ -33,6 +36,16 @@ const LABELLED: [(&str, AclRuleResource); 8] = [
     ("service", AclRuleResource::Service),
     ("session", AclRuleResource::Session),
 ];
+
+/// Rules whose label is a pattern.
+const GLOBS: [(&str, AclRuleResource); 3] = [
+    ("key_glob", AclRuleResource::KeyGlob),
+    ("node_glob", AclRuleResource::NodeGlob),
+    ("service_glob", AclRuleResource::ServiceGlob),
+];
+
+/// Maximum number of glob rules in one policy. Every access check tries each of them.
+const GLOB_RULES_MAX: usize = 256;
 
 /// Resources for which rules have no label, such as `operator = "read"`.
 const UNLABELLED: [(&str, AclRuleResource); 5] = [
@@ -118,6 +131,8 @@ struct RulesParser {
     implied: BTreeSet<usize>,
     /// Label of the `namespace` or `namespace_prefix` block that is currently being parsed.
     namespace: Option<RuleLabel>,
+    /// Number of glob rules so far.
+    globs: usize,
 }
 
 /// Origin of a rule. An explicitly written rule takes precedence over an implied rule with the same label.
@@ -149,7 +164,9 @@ impl RulesParser {
         if name == "namespace" {
             return self.namespaces(entry, &key, prefix);
         }
-        let resource = find(&LABELLED, name).ok_or_else(|| unknown_rule(entry, &key))?;
+        let resource = find(&GLOBS, &key)
+            .or_else(|| find(&LABELLED, name))
+            .ok_or_else(|| unknown_rule(entry, &key))?;
         let without_label = |span: &SourceSpan| {
             let message =
                 format!("{key} needs a name: write {key} \"NAME\" {{ policy = \"read\" }}");
@@ -165,11 +182,36 @@ impl RulesParser {
                         prefix,
                         ..rule_body(&key, resource, span, body)?
                     };
+                    let rule = self.with_pattern(rule, &key, &label.span)?;
                     self.add(rule, RuleOrigin::Written, &key, span)?;
                 }
             }
         }
         Ok(())
+    }
+
+    /// For a glob rule, validates the label and makes it the pattern. Returns other rules unchanged.
+    fn with_pattern(
+        &mut self,
+        mut rule: AclRule,
+        key: &str,
+        span: &SourceSpan,
+    ) -> Result<AclRule, AclRulesError> {
+        let Some(resource) = glob_resource(&rule) else {
+            return Ok(rule);
+        };
+        self.globs += 1;
+        rule.pattern = std::mem::take(&mut rule.label);
+        let message = match GlobPattern::parse(resource, &rule.pattern) {
+            Err(why) => format!("Invalid {key} pattern: {why}"),
+            Ok(_) if self.globs > GLOB_RULES_MAX => {
+                format!(
+                    "a policy can have at most {GLOB_RULES_MAX} glob rules: use prefix rules, or fewer patterns"
+                )
+            }
+            Ok(_) => return Ok(rule),
+        };
+        Err(AclRulesError::at(span, message))
     }
 
     /// Parses all `namespace` blocks or all `namespace_prefix` blocks.
@@ -252,10 +294,20 @@ impl RulesParser {
                 namespace_prefix: *is_prefix,
                 ..rule
             }),
+            AclRuleResource::ServiceGlob if !is_default => Ok(AclRule {
+                resource: AclRuleResource::NamespacedServiceGlob.into(),
+                namespace: text.clone(),
+                namespace_prefix: *is_prefix,
+                ..rule
+            }),
             _ if covers_default => Ok(rule),
             // Consul allows node read rules in every namespace, because service discovery must read the nodes of
             // instances.
-            AclRuleResource::Node if rule.access() == AclRuleAccess::Read => Ok(rule),
+            AclRuleResource::Node | AclRuleResource::NodeGlob
+                if rule.access() == AclRuleAccess::Read =>
+            {
+                Ok(rule)
+            }
             _ => Err(AclRulesError::at(
                 span,
                 format!(
@@ -291,9 +343,13 @@ impl RulesParser {
         span: &SourceSpan,
     ) -> Result<(), AclRulesError> {
         let rule = self.in_namespace(rule, key, span)?;
-        let is_namespaced = rule.resource() == AclRuleResource::NamespacedService;
+        let is_namespaced = matches!(
+            rule.resource(),
+            AclRuleResource::NamespacedService | AclRuleResource::NamespacedServiceGlob
+        );
         let label = RuleLabel {
-            text: rule.label.clone(),
+            // A rule has either a label or a pattern.
+            text: format!("{}{}", rule.label, rule.pattern),
             is_prefix: rule.prefix,
         };
         let identity = (
@@ -317,7 +373,7 @@ impl RulesParser {
             }
             let message = format!(
                 "there are two rules for {key} {:?}: keep one of them",
-                rule.label
+                identity.2.text
             );
             return Err(AclRulesError::at(span, message));
         }
@@ -341,12 +397,12 @@ fn rule_body(
     let mut intentions = AclRuleAccess::Unspecified;
     let has_intentions = matches!(
         resource,
-        AclRuleResource::Service | AclRuleResource::Identity
+        AclRuleResource::Service | AclRuleResource::ServiceGlob | AclRuleResource::Identity
     );
     for setting in body.entries() {
         match setting.key.to_ascii_lowercase().as_str() {
             "policy" => {
-                let is_key = resource == AclRuleResource::Key;
+                let is_key = matches!(resource, AclRuleResource::Key | AclRuleResource::KeyGlob);
                 access = access_level(&format!("{key} policy"), &setting.node, is_key)?;
             }
             "intentions" if has_intentions => {
@@ -412,12 +468,20 @@ fn unknown_rule(entry: &HclEntry, key: &str) -> AclRulesError {
         return enterprise(entry, key);
     }
     let prefixes = LABELLED.map(|(name, _)| format!("{name}_prefix"));
-    let exact = LABELLED.iter().chain(&UNLABELLED).map(|(name, _)| *name);
+    let exact = LABELLED
+        .iter()
+        .chain(&UNLABELLED)
+        .chain(&GLOBS)
+        .map(|(name, _)| *name);
     let names: Vec<&str> = exact
         .chain(["namespace", "namespace_prefix"])
         .chain(prefixes.iter().map(String::as_str))
         .collect();
+    let has_no_globs = key
+        .strip_suffix("_glob")
+        .is_some_and(|name| find(&LABELLED, name).is_some());
     let advice = match most_similar(key, &names) {
+        _ if has_no_globs => "only key_glob, node_glob and service_glob take patterns".into(),
         Some(near) => format!("did you mean \"{near}\"?"),
         None => {
             "rules look like service \"web\" { policy = \"read\" } or operator = \"read\"".into()

@@ -9,9 +9,9 @@ use std::time::Duration;
 use hickory_proto::rr::rdata::{A, AAAA, CNAME, NS, PTR, SOA, SRV, TXT};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 use weft_proto::ids::UnixMillis;
-use weft_proto::v1::Node;
+use weft_proto::v1::{Node, Service, ServiceAddress};
 
-use super::lookup::{LookupResult, SelectedInstances, WeightedInstance};
+use super::lookup::{InstanceOrigin, LookupResult, SelectedInstances, WeightedInstance};
 use super::metrics::EmptyResponseCause;
 use super::options::DnsOptions;
 use super::shuffle::{InstanceOrder, RegisteredAddress, SeenValues, arrange};
@@ -136,7 +136,10 @@ impl ResponseBuilder<'_> {
             _ => return,
         }
         for node in servers {
-            if let (Some(target), Ok(ip)) = (self.node_name(&node.name), node.address.parse()) {
+            if let (Some(target), Ok(ip)) = (
+                self.node_name(&node.name, self.origin()),
+                node.address.parse(),
+            ) {
                 out.additionals
                     .push(self.record(target, self.options.node_ttl, address(ip)));
             }
@@ -147,7 +150,9 @@ impl ResponseBuilder<'_> {
         let Some(zone) = self.zone() else {
             return Vec::new();
         };
-        let targets = servers.iter().filter_map(|node| self.node_name(&node.name));
+        let targets = servers
+            .iter()
+            .filter_map(|node| self.node_name(&node.name, self.origin()));
         targets
             .map(|target| self.record(zone.clone(), self.options.node_ttl, RData::NS(NS(target))))
             .collect()
@@ -155,8 +160,10 @@ impl ResponseBuilder<'_> {
 
     fn node(&self, node: &Node, out: &mut ResponseSections) {
         let ttl = self.options.node_ttl;
-        out.answers
-            .extend(self.address_record(RegisteredAddress::of(self.node_address(node)), ttl));
+        out.answers.extend(self.address_record(
+            RegisteredAddress::of(node_address(node, self.origin())),
+            ttl,
+        ));
         self.collect_alias_targets(out);
         let meta = self.meta(self.owner, node, ttl);
         match self.qtype {
@@ -201,9 +208,10 @@ impl ResponseBuilder<'_> {
                 out.has_more = true;
                 break;
             }
-            let text = srv_target_text(&one);
-            if seen.insert((text, one.port, one.weight)) {
-                self.srv(&one, ttl, extras.insert(text), out);
+            // Nodes in different datacenters can have the same name.
+            let target = (srv_target_text(&one), one.origin);
+            if seen.insert((target, one.port, one.weight)) {
+                self.srv(&one, ttl, extras.insert(target), out);
             }
         }
     }
@@ -266,24 +274,13 @@ impl ResponseBuilder<'_> {
         )
     }
 
-    fn node_address<'s>(&self, node: &'s Node) -> &'s str {
-        let wan = self
-            .options
-            .uses_wan_addresses
-            .then(|| node.tagged_addresses.get("wan"))
-            .flatten();
-        wan.filter(|address| !address.is_empty())
-            .unwrap_or(&node.address)
-    }
-
-    fn wan_address<'s>(
-        &self,
-        service: &'s weft_proto::v1::Service,
-    ) -> Option<&'s weft_proto::v1::ServiceAddress> {
-        self.options
-            .uses_wan_addresses
-            .then(|| service.tagged_addresses.get("wan"))
-            .flatten()
+    /// Returns the catalog of the queried name.
+    fn origin(&self) -> InstanceOrigin<'_> {
+        InstanceOrigin {
+            datacenter: &self.options.datacenter,
+            peer: self.peer,
+            uses_wan_addresses: self.options.uses_wan_addresses,
+        }
     }
 
     /// Returns the registered address of an instance. If its IP version does not match the query type, returns the
@@ -292,16 +289,16 @@ impl ResponseBuilder<'_> {
         let node = one.node;
         let service = one.service;
         let on_node = service.address.is_empty();
-        let wan = self
-            .wan_address(service)
+        let origin = one.origin.copied().unwrap_or(self.origin());
+        let wan = wan_address(service, origin)
             .map(|wan| wan.address.as_str())
             .filter(|address| !address.is_empty());
         let own = RegisteredAddress::of(wan.unwrap_or(if on_node {
-            self.node_address(node)
+            node_address(node, origin)
         } else {
             &service.address
         }));
-        let tag = match (self.qtype, self.options.uses_wan_addresses) {
+        let tag = match (self.qtype, origin.uses_wan_addresses) {
             (RecordType::A, false) => "lan_ipv4",
             (RecordType::AAAA, false) => "lan_ipv6",
             (RecordType::A, true) => "wan_ipv4",
@@ -329,7 +326,8 @@ impl ResponseBuilder<'_> {
         extras: bool,
         out: &mut ResponseSections,
     ) {
-        let wan = self.wan_address(one.service);
+        let origin = one.origin.copied().unwrap_or(self.origin());
+        let wan = wan_address(one.service, origin);
         let own = !one.service.address.is_empty() || wan.is_some_and(|wan| !wan.address.is_empty());
         let port = wan
             .and_then(|wan| u16::try_from(wan.port).ok())
@@ -338,8 +336,8 @@ impl ResponseBuilder<'_> {
         let RegisteredAddress { text, ip } = self.registered_address(one);
         // An SRV target must not be an alias (RFC 2782), so a host name is used as the target itself.
         let target = match (ip, own) {
-            (Some(ip), true) => self.address_name(ip),
-            (Some(_), false) => self.node_name(&one.node.name),
+            (Some(ip), true) => self.address_name(ip, origin),
+            (Some(_), false) => self.node_name(&one.node.name, origin),
             (None, _) => wire_name(text).map(fqdn),
         };
         // Omit a name that cannot be encoded, instead of failing the whole response.
@@ -362,7 +360,7 @@ impl ResponseBuilder<'_> {
             None => {
                 out.aliases.push(target);
                 // Attach the node metadata to the node's name, because the target is a name in an external domain.
-                self.node_name(&one.node.name)
+                self.node_name(&one.node.name, origin)
             }
         };
         if let Some(about) = about.filter(|_| self.options.node_meta_txt) {
@@ -445,19 +443,19 @@ impl ResponseBuilder<'_> {
         wire_name(self.domain).map(fqdn)
     }
 
-    fn node_name(&self, node: &str) -> Option<Name> {
-        match self.peer {
+    fn node_name(&self, node: &str, origin: InstanceOrigin<'_>) -> Option<Name> {
+        match origin.peer {
             Some(peer) => self.name_in_domain(&[node, "node", peer, "peer"]),
-            None => self.name_in_domain(&[node, "node", &self.options.datacenter]),
+            None => self.name_in_domain(&[node, "node", origin.datacenter]),
         }
     }
 
-    fn address_name(&self, ip: IpAddr) -> Option<Name> {
+    fn address_name(&self, ip: IpAddr, origin: InstanceOrigin<'_>) -> Option<Name> {
         let hex = match ip {
             IpAddr::V4(v4) => format!("{:08x}", u32::from(v4)),
             IpAddr::V6(v6) => format!("{:032x}", u128::from(v6)),
         };
-        self.name_in_domain(&[&hex, "addr", &self.options.datacenter])
+        self.name_in_domain(&[&hex, "addr", origin.datacenter])
     }
 
     fn name_in_domain(&self, labels: &[&str]) -> Option<Name> {
@@ -471,6 +469,22 @@ impl ResponseBuilder<'_> {
             data,
         )
     }
+}
+
+fn node_address<'s>(node: &'s Node, origin: InstanceOrigin<'_>) -> &'s str {
+    let wan = origin
+        .uses_wan_addresses
+        .then(|| node.tagged_addresses.get("wan"));
+    wan.flatten()
+        .filter(|address| !address.is_empty())
+        .unwrap_or(&node.address)
+}
+
+fn wan_address<'s>(service: &'s Service, origin: InstanceOrigin<'_>) -> Option<&'s ServiceAddress> {
+    let wan = origin
+        .uses_wan_addresses
+        .then(|| service.tagged_addresses.get("wan"));
+    wan.flatten()
 }
 
 /// Splits `text` into character-strings of at most 255 bytes each (RFC 1035 §3.3). Empty input yields one empty string.
@@ -557,6 +571,7 @@ mod tests {
                 service,
                 weight: 1,
                 port: 80,
+                origin: None,
             };
             let names: Vec<String> = (0..count).map(|n| format!("n{n}.node.consul.")).collect();
             let mut rng = <rand::rngs::SmallRng as rand::SeedableRng>::seed_from_u64(7);

@@ -19,7 +19,7 @@ use weft_proto::v1;
 use weft_proto::v1::{Check, Node, PreparedQuery, Service};
 
 use super::metrics::EmptyResponseCause;
-use super::name::{MeshLookup, QueriedName, is_underscored};
+use super::name::{MeshLookup, QueriedName, TAG_MARKER, is_underscored};
 use super::permissions::DnsPermissions;
 
 /// Result of a lookup.
@@ -67,6 +67,16 @@ pub(crate) struct WeightedInstance<'a> {
     pub(crate) service: &'a Arc<Service>,
     pub(crate) weight: u16,
     pub(crate) port: u16,
+    /// Set if the response combines several catalogs. Otherwise, the instance is in the catalog of the queried name.
+    pub(crate) origin: Option<&'a InstanceOrigin<'a>>,
+}
+
+/// The catalog that contains an instance, which determines its addresses and the names of its SRV targets.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct InstanceOrigin<'a> {
+    pub(crate) datacenter: &'a str,
+    pub(crate) peer: Option<&'a str>,
+    pub(crate) uses_wan_addresses: bool,
 }
 
 /// Settings and per-query parameters of a catalog lookup.
@@ -122,14 +132,14 @@ pub(crate) fn find<'a>(
             Some(_) => LookupResult::NoName(EmptyResponseCause::Denied),
             None => LookupResult::NoName(EmptyResponseCause::UnknownNode),
         },
-        QueriedName::Service { name, tag, .. } if tag.as_deref() == Some("_projects") => {
+        QueriedName::Service { name, tags, .. } if *tags == ["_projects"] => {
             distinct_values(&read, name, rules, project_of)
         }
-        QueriedName::Service { name, tag, .. } if tag.as_deref() == Some("_scopes") => {
+        QueriedName::Service { name, tags, .. } if *tags == ["_scopes"] => {
             distinct_values(&read, name, rules, scope_of)
         }
         QueriedName::Service {
-            name, tag, port, ..
+            name, tags, port, ..
         } => {
             let mut is_hidden = false;
             let rows = read.health_rows(name).filter(|row| {
@@ -137,9 +147,9 @@ pub(crate) fn find<'a>(
                 is_hidden |= !is_shown;
                 is_shown
             });
-            let found = instances(rows, tag.as_deref(), port.as_deref(), rules);
+            let found = instances(rows, tags, port.as_deref(), rules);
             let found = if is_hidden { found.or_denied() } else { found };
-            if tag.is_none() && port.is_none() {
+            if tags.is_empty() && port.is_none() {
                 found.or_empty_non_terminal(name)
             } else {
                 found
@@ -257,7 +267,7 @@ fn name_servers<'a>(
 
 fn instances<'a>(
     rows: impl Iterator<Item = InstanceHealthRef<'a>>,
-    tag: Option<&str>,
+    tags: &[String],
     port: Option<&str>,
     rules: &LookupRules<'_>,
 ) -> LookupResult<'a> {
@@ -268,12 +278,20 @@ fn instances<'a>(
     let mut serving = Vec::new();
     for row in rows {
         known = true;
-        let mut tags = row.service.tags.iter();
-        if let Some(tag) = tag
-            && !tags.any(|t| t.eq_ignore_ascii_case(tag))
-        {
-            is_parent |= is_empty_non_terminal(tag, row.service);
-            continue;
+        let has = |tag: &String| {
+            row.service
+                .tags
+                .iter()
+                .any(|own| own.eq_ignore_ascii_case(tag))
+        };
+        if let [first, others @ ..] = tags {
+            if !others.iter().all(has) {
+                continue;
+            }
+            if !has(first) {
+                is_parent |= is_empty_non_terminal(first, row.service);
+                continue;
+            }
         }
         tagged = true;
         let Some(number) = instance_port(row.service, port) else {
@@ -295,8 +313,8 @@ fn instances<'a>(
     }
 }
 
-/// Returns `true` if `<label>.<service>` has subdomains, because the service has named ports or a tag that ends in
-/// `.<label>`.
+/// Returns `true` if `<label>.<service>` has subdomains, because the label is the marker of the service's ports or tags,
+/// or because a tag ends in `.<label>`.
 fn is_empty_non_terminal(label: &str, service: &Service) -> bool {
     let ends = |tag: &String| {
         let before = tag.len().checked_sub(label.len() + 1);
@@ -306,7 +324,9 @@ fn is_empty_non_terminal(label: &str, service: &Service) -> bool {
                 end[0] == b'.' && end[1..].eq_ignore_ascii_case(label.as_bytes())
             })
     };
-    label == "port" && !service.ports.is_empty() || service.tags.iter().any(ends)
+    label == "port" && !service.ports.is_empty()
+        || label == TAG_MARKER && !service.tags.is_empty()
+        || service.tags.iter().any(ends)
 }
 
 fn mesh_instances<'a>(
@@ -373,6 +393,10 @@ fn execute_prepared_query<'a>(
     let Some(query) = query else {
         return LookupResult::NoName(EmptyResponseCause::UnknownQuery);
     };
+    // The resolver executes merged queries itself, except as the target of an alias. The client then follows the alias.
+    if query.merge.is_some() {
+        return LookupResult::EmptyNonTerminal;
+    }
     let mut rows = select(read, &query);
     let count = rows.len();
     rows.retain(|row| rules.query_reader.can_read_selected_instance(&query, row));
@@ -393,7 +417,7 @@ fn execute_prepared_query<'a>(
 }
 
 /// Converts an instance that has already passed the health filter. The weight is derived from its checks.
-fn selected<'a>(row: &InstanceHealth<'a>) -> Option<WeightedInstance<'a>> {
+pub(crate) fn selected<'a>(row: &InstanceHealth<'a>) -> Option<WeightedInstance<'a>> {
     let health = CheckSummary::of(row.checks.iter().copied());
     let port = instance_port(row.service, None)?;
     Some(weighted_instance(row.node, row.service, health, port))
@@ -447,6 +471,7 @@ fn weighted_instance<'a>(
         service,
         weight: u16::try_from(weight).unwrap_or(u16::MAX),
         port,
+        origin: None,
     }
 }
 

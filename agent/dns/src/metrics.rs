@@ -8,6 +8,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
+use weft_cluster::query_merge::MergeOutcome;
 
 /// Reason why a response has no records. Each variant has a stable reason ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,6 +28,8 @@ pub(crate) enum EmptyResponseCause {
     NoSuchType,
     Foreign,
     NoView,
+    /// A merged prepared query has found no instances, and at least one of its sources has not answered.
+    SourcesFailed,
     /// The token's permissions could not be resolved.
     NoPermissions,
     NotSendable,
@@ -53,6 +56,7 @@ impl EmptyResponseCause {
             Self::NoSuchType => "dns.no_such_type",
             Self::Foreign => "dns.foreign_name",
             Self::NoView => "dns.no_view",
+            Self::SourcesFailed => "dns.sources_failed",
             Self::NoPermissions => "dns.no_permissions",
             Self::NotSendable => "dns.not_sendable",
             Self::RecursorsFailed => "dns.recursors_failed",
@@ -117,6 +121,7 @@ pub struct DnsMetrics {
     refused: Family<CauseLabel, Counter>,
     malformed: Family<CauseLabel, Counter>,
     recursors: Family<OutcomeLabel, Counter>,
+    merged: Family<OutcomeLabel, Counter>,
     durations: Family<TypeLabel, Histogram, fn() -> Histogram>,
     pub(crate) truncated: Counter,
 }
@@ -129,6 +134,7 @@ impl Default for DnsMetrics {
             refused: Family::default(),
             malformed: Family::default(),
             recursors: Family::default(),
+            merged: Family::default(),
             durations: Family::new_with_constructor(durations),
             truncated: Counter::default(),
         }
@@ -178,6 +184,16 @@ impl DnsMetrics {
             "Queries sent to recursors, by outcome",
             self.recursors.clone(),
         );
+        registry.register(
+            "weft_dns_merged_queries",
+            "Queries for prepared queries that merge datacenters or peers, by outcome",
+            self.merged.clone(),
+        );
+    }
+
+    pub(crate) fn count_merged_query(&self, outcome: MergeOutcome) {
+        let outcome = outcome.label();
+        self.merged.get_or_create(&OutcomeLabel { outcome }).inc();
     }
 
     pub(crate) fn count_response(&self, rcode: &'static str) {

@@ -16,6 +16,8 @@ const KINDS: [&str; 7] = [
 const SERVICE_KINDS: [&str; 4] = ["service", "connect", "ingress", "virtual"];
 /// Labels that mark the preceding label as a namespace, admin partition, datacenter or peer.
 const SCOPES: [&str; 4] = ["ns", "ap", "dc", "peer"];
+/// Marks the preceding labels as one of several tags.
+pub(crate) const TAG_MARKER: &str = "tag";
 
 /// A parsed query name. All strings are in lower case. If the name includes a namespace, the service name is the key
 /// `<namespace>/<service>`.
@@ -28,10 +30,12 @@ pub enum QueriedName {
         name: String,
         datacenter: Option<String>,
     },
-    /// `[<tag>.]<service>.service[.<dc>]`, or the RFC 2782 form `_<service>._<proto>`.
+    /// `[<tag>.]<service>.service[.<dc>]`, `<tag>.tag.<tag>.tag.<service>.service[.<dc>]`, or the RFC 2782 form
+    /// `_<service>._<proto>`.
     Service {
         name: String,
-        tag: Option<String>,
+        /// An instance must have all of these tags.
+        tags: Vec<String>,
         port: Option<String>,
         datacenter: Option<String>,
     },
@@ -362,9 +366,9 @@ pub(crate) fn is_underscored(label: &str) -> bool {
 }
 
 fn service(labels: &[&str], datacenter: Option<String>) -> QueriedName {
-    let of = |name: &str, tag: Option<String>, port: Option<String>| QueriedName::Service {
+    let of = |name: &str, tags: Vec<String>, port: Option<String>| QueriedName::Service {
         name: name.to_owned(),
-        tag,
+        tags,
         port,
         datacenter: datacenter.clone(),
     };
@@ -373,12 +377,31 @@ fn service(labels: &[&str], datacenter: Option<String>) -> QueriedName {
         [name, proto] if is_rfc2782(name, proto) => {
             // `_tcp` is the protocol; any other label selects by tag.
             let tag = (*proto != "_tcp").then(|| proto[1..].to_owned());
-            of(&name[1..], tag, None)
+            of(&name[1..], Vec::from_iter(tag), None)
         }
-        [port, "port", name] => of(name, None, Some((*port).to_owned())),
-        [name] => of(name, None, None),
-        [tag @ .., name] => of(name, Some(tag.join(".")), None),
+        [port, "port", name] => of(name, Vec::new(), Some((*port).to_owned())),
+        [before @ .., name] => of(name, tags(before), None),
     }
+}
+
+/// Parses the labels before a service name. If they end with the marker, each marker ends a tag. Otherwise, they form a
+/// single tag, which may contain dots.
+///
+/// The result never depends on the catalog, so that a registration cannot change the meaning of a name.
+fn tags(mut labels: &[&str]) -> Vec<String> {
+    let mut tags = Vec::new();
+    // The label before a marker always belongs to the tag, so a tag can itself be `tag` or end in `.tag`.
+    while let [before @ .., _, TAG_MARKER] = labels {
+        let marker = before.iter().rposition(|label| *label == TAG_MARKER);
+        let start = marker.map_or(0, |at| at + 1);
+        tags.push(labels[start..=before.len()].join("."));
+        labels = &labels[..start];
+    }
+    if !labels.is_empty() {
+        tags.push(labels.join("."));
+    }
+    tags.reverse();
+    tags
 }
 
 /// Parses a mesh lookup, which consists of just the service name. Tag filters are not supported, because a proxy does

@@ -5,6 +5,7 @@ mod cache;
 mod compiled_options;
 mod datacenters;
 mod destination;
+mod merge;
 mod pending;
 mod tokens;
 mod topic;
@@ -41,6 +42,7 @@ use super::recurse::RecursorClient;
 use super::shuffle::ORDERS;
 use cache::{ResponseCache, ResponseInputs};
 use compiled_options::CompiledOptions;
+use merge::FailedSources;
 use pending::{MissingData, PendingQuery, QueryProgress, WAITS_MAX, WaitingFor};
 use zone::ZoneSnapshot;
 
@@ -64,6 +66,7 @@ pub(crate) struct DnsResolver {
     /// Empty state, for names that do not need the catalog.
     empty_state: Arc<CatalogState>,
     cache: Mutex<ResponseCache>,
+    failed_sources: Mutex<FailedSources>,
 }
 
 /// An encoded response from the catalog, with the details needed to update the metrics.
@@ -138,6 +141,7 @@ impl DnsResolver {
             destinations_unavailable: AtomicBool::new(false),
             empty_state: Arc::default(),
             cache: Mutex::default(),
+            failed_sources: Mutex::default(),
         }
     }
 
@@ -209,12 +213,7 @@ impl DnsResolver {
         progress: QueryProgress,
         rng: &mut SmallRng,
     ) -> QueryOutcome {
-        let QuerySource {
-            via,
-            client,
-            started_at,
-            order,
-        } = source;
+        let QuerySource { via, client, .. } = source;
         let compiled = self.options.load_full();
         let Some(query) = question.queries.first() else {
             return QueryOutcome::NoReply;
@@ -250,15 +249,20 @@ impl DnsResolver {
             }
         };
         let remote = self.fail_over(&target, &state, &compiled, &query_reader, &progress);
+        let merged = self.merged_query(&target, qtype, &state);
+        let merged = merged.map(|query| self.read_sources(query, &state, &compiled, &progress));
+        let (remote, merged) = match (remote, merged.transpose()) {
+            (Ok(remote), Ok(merged)) => (remote, merged),
+            (Err(missing), _) | (_, Err(missing)) => {
+                return self.wait_for_data(question, compiled, source, missing, progress);
+            }
+        };
         let (target, state, compiled, remote_query) = match remote {
-            Ok(None) => (target, state, compiled, None),
-            Ok(Some(remote)) => {
+            None => (target, state, compiled, None),
+            Some(remote) => {
                 let target = remote.name_in_target_catalog(target);
                 query_reader = query_reader.for_peer(&remote.query.peer);
                 (target, remote.state, remote.compiled, Some(remote.query))
-            }
-            Err(missing) => {
-                return self.wait_for_data(question, compiled, source, missing, progress);
             }
         };
         let zone = ZoneSnapshot {
@@ -270,16 +274,23 @@ impl DnsResolver {
             reader: &reader,
             query_reader: &query_reader,
             remote_query: remote_query.as_ref(),
-            order,
+            order: source.order,
         };
         let most = message::answer_creation_limit(&question, via, compiled.style());
         let builder = zone.response_builder(&owner, qtype, &text, most);
-        let mut sections = match zone.sections(&target, &builder, rng) {
+        let sections = match merged {
+            Some(merged) => merged.sections(&zone, &builder, &own.options.datacenter, rng),
+            None => zone.sections(&target, &builder, rng),
+        };
+        let mut sections = match sections {
             Ok(sections) => sections,
+            Err(cause @ EmptyResponseCause::SourcesFailed) => {
+                return self.servfail(&question, &compiled, cause);
+            }
             // Forward reverse lookups for addresses that are not in the catalog, because a recursor may be able to
             // resolve them.
             Err(_) if compiled.recursive() => {
-                return self.forward_or_refuse(question, compiled, via, client, started_at);
+                return self.forward_or_refuse(question, compiled, via, client, source.started_at);
             }
             Err(cause) => {
                 let sections = builder.sections(LookupResult::NoName(cause), rng);
@@ -302,24 +313,36 @@ impl DnsResolver {
             let Some(response) = EncodedResponse::new(&question, &compiled, sections, via) else {
                 return self.servfail(&question, &compiled, EmptyResponseCause::NotSendable);
             };
-            self.cache_response(packet, inputs, order, orders, &response);
+            self.cache_response(packet, inputs, source.order, orders, &response);
             return self.count(response);
         }
-        let unknown = self.follow_aliases(&mut sections, &owner, qtype, zone, &own, rng);
-        if let Some(missing) = unknown.filter(|_| progress.views < WAITS_MAX) {
-            return self.wait_for_data(question, compiled, source, missing, progress);
+        match self.follow_aliases(&mut sections, &owner, qtype, zone, &own, rng) {
+            Some(missing) if progress.views < WAITS_MAX => {
+                self.wait_for_data(question, compiled, source, missing, progress)
+            }
+            _ => self.respond_after_aliases(question, compiled, source, sections),
         }
-        if compiled.recursive() && !sections.aliases.is_empty() {
-            return QueryOutcome::Pending(Box::new(PendingQuery {
-                question,
-                compiled,
-                via,
-                client,
-                started_at,
-                waiting_for: WaitingFor::Aliases(sections),
-            }));
+    }
+
+    /// Responds, after asking the recursors for any alias targets that are not in the catalog.
+    fn respond_after_aliases(
+        &self,
+        question: Box<Message>,
+        compiled: Arc<CompiledOptions>,
+        source: QuerySource,
+        sections: ResponseSections,
+    ) -> QueryOutcome {
+        if !compiled.recursive() || sections.aliases.is_empty() {
+            return self.respond(&question, &compiled, sections, source.via);
         }
-        self.respond(&question, &compiled, sections, via)
+        QueryOutcome::Pending(Box::new(PendingQuery {
+            question,
+            compiled,
+            via: source.via,
+            client: source.client,
+            started_at: source.started_at,
+            waiting_for: WaitingFor::Aliases(sections),
+        }))
     }
 
     /// Adds the addresses of alias targets that are in the catalog. Returns the first catalog view that is needed but

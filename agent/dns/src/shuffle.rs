@@ -134,6 +134,7 @@ mod tests {
             service: &service,
             weight: 1,
             port,
+            origin: None,
         });
         let mut rng = seed.map(SmallRng::seed_from_u64);
         let order = InstanceOrder::new(all.collect(), rng.as_mut());

@@ -3,6 +3,7 @@
 
 mod datacenters;
 mod destinations;
+mod merged;
 mod permissions;
 mod repeated;
 mod selected;

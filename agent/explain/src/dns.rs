@@ -67,13 +67,8 @@ fn target_steps(facts: &DnsFacts<'_>, target: &QueriedName) -> Vec<ExplainStep> 
     let example = || format!("use a name like db.service.{}", domain(facts));
     match target {
         QueriedName::Service {
-            name, tag, port, ..
-        } => service(
-            facts,
-            name,
-            tag.as_deref().unwrap_or_default(),
-            port.as_deref().unwrap_or_default(),
-        ),
+            name, tags, port, ..
+        } => service(facts, name, tags, port.as_deref().unwrap_or_default()),
         QueriedName::Node { name, .. } => vec![node(facts, name)],
         QueriedName::Query { name, .. } => query(facts, name),
         QueriedName::Mesh {
@@ -315,15 +310,16 @@ fn unknown_service(facts: &DnsFacts<'_>, name: &str, kind: &str) -> ExplainStep 
         .with_remedy(remedy)
 }
 
-fn service(facts: &DnsFacts<'_>, name: &str, tag: &str, port: &str) -> Vec<ExplainStep> {
+fn service(facts: &DnsFacts<'_>, name: &str, tags: &[String], port: &str) -> Vec<ExplainStep> {
     let rows = facts.cluster.reader.health_service(name).rows;
     if rows.is_empty() {
         return vec![unknown_service(facts, name, "service")];
     }
-    let has_tag = |row: &InstanceHealth<'_>| {
+    let has_tag = |row: &InstanceHealth<'_>, tag: &str| {
         let mut tags = row.service.tags.iter();
-        tag.is_empty() || tags.any(|own| own.eq_ignore_ascii_case(tag))
+        tags.any(|own| own.eq_ignore_ascii_case(tag))
     };
+    let has_tags = |row: &InstanceHealth<'_>| tags.iter().all(|tag| has_tag(row, tag));
     let has_port = |row: &InstanceHealth<'_>| {
         let mut ports = row.service.ports.iter();
         port.is_empty() || ports.any(|own| own.name.eq_ignore_ascii_case(port))
@@ -343,7 +339,10 @@ fn service(facts: &DnsFacts<'_>, name: &str, tag: &str, port: &str) -> Vec<Expla
         };
         (known, remedy)
     };
-    if !rows.iter().any(has_tag) {
+    if let Some(tag) = tags
+        .iter()
+        .find(|tag| !rows.iter().any(|row| has_tag(row, tag)))
+    {
         let tags = rows.iter().flat_map(|row| &row.service.tags);
         let tags = sorted(tags.map(String::as_str));
         let (known, remedy) = labels(tag, tags, &|label| {
@@ -352,6 +351,14 @@ fn service(facts: &DnsFacts<'_>, name: &str, tag: &str, port: &str) -> Vec<Expla
         let text = format!("no instance of {name} has the tag {tag}: there is {known}");
         let step = TARGET.failed(text).because("dns.no_such_tag");
         return vec![step.with_remedy(remedy)];
+    }
+    if !rows.iter().any(has_tags) {
+        let text = format!(
+            "no instance of {name} has all of the tags {}",
+            tags.join(", ")
+        );
+        let step = TARGET.failed(text).because("dns.no_such_tag");
+        return vec![step.with_remedy(dig(&name_of(facts, name, "service")))];
     }
     if !rows.iter().any(has_port) {
         let ports = rows.iter().flat_map(|row| &row.service.ports);
@@ -363,7 +370,7 @@ fn service(facts: &DnsFacts<'_>, name: &str, tag: &str, port: &str) -> Vec<Expla
         let step = TARGET.failed(text).because("dns.no_such_port");
         return vec![step.with_remedy(remedy)];
     }
-    let selected = rows.iter().filter(|row| has_tag(row) && has_port(row));
+    let selected = rows.iter().filter(|row| has_tags(row) && has_port(row));
     let selected: Vec<&InstanceHealth<'_>> = selected.collect();
     healthy(facts, name, &selected)
 }
@@ -495,6 +502,11 @@ fn query(facts: &DnsFacts<'_>, name: &str) -> Vec<ExplainStep> {
             "{name} is answered by a template, {:?}",
             query.name
         ))];
+    }
+    if query.merge.is_some() {
+        let text = format!("{name} merges the instances of several datacenters or peers");
+        let remedy = ShellCommand::new("weft query execute").arg(name);
+        return vec![TARGET.unknown(text).with_remedy(remedy)];
     }
     if !query.peer.is_empty() {
         return vec![TARGET.unknown(format!("{name} is answered with the instances of a peer"))];

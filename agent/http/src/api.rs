@@ -148,6 +148,13 @@ impl HttpApi {
         self.naming.store(Arc::new(naming));
     }
 
+    /// Limits the warnings with this reason to one per second. Returns the number of suppressed warnings if the caller
+    /// should log now.
+    pub(super) fn admit_warning(&self, reason: &'static str) -> Option<u64> {
+        let now = self.deps.clock.monotonic();
+        self.log_throttle.lock().admit(reason, now)
+    }
+
     /// Logs that a limit was reached, at most once a second for each limit.
     pub(super) fn log_limit_reached(
         &self,

@@ -168,7 +168,8 @@ impl PrimaryFollower {
 
     /// Waits for rows newer than `index`, applies them locally and returns their index.
     async fn follow_once(&self, subject: ReplicationSubject, index: u64) -> Result<u64, String> {
-        let (next, rows) = self.source.rows(subject, index).await?;
+        let version = self.server.state().cluster_version();
+        let (next, rows) = self.source.rows(subject, index, version).await?;
         match subject {
             ReplicationSubject::Ca => {
                 let row = rows.mesh_ca.ok_or("there is no CA yet")?;

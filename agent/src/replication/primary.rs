@@ -12,6 +12,7 @@ use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Limited};
 use prost::Message as _;
 use weft_acl::{AccessControl, TokenSlot};
+use weft_catalog::acl::GLOB_RULES_MIN_VERSION;
 use weft_client::datacenters::RemoteDatacenters;
 use weft_cluster::{
     NODE_HEADER, RelayBody, RelayCall, RelayError, RelayTimeout, RelayedBody, RequestRelay,
@@ -70,13 +71,17 @@ pub(super) struct PrimarySource {
 
 impl PrimarySource {
     /// Fetches the replicated rows and their index, blocking until the index exceeds `index` or the wait times out.
+    /// `cluster_version` is the version of this datacenter.
     pub(super) async fn rows(
         &self,
         subject: ReplicationSubject,
         index: u64,
+        cluster_version: u32,
     ) -> Result<(u64, v1::PrimaryRows), String> {
         let more = match subject {
             ReplicationSubject::ConfigEntries => "&namespaces",
+            // Until this datacenter can store glob rules, the primary replaces deny globs with broader rules.
+            ReplicationSubject::Acl if cluster_version >= GLOB_RULES_MIN_VERSION => "&globs",
             _ => "",
         };
         let path = format!(

@@ -8,9 +8,11 @@ use std::sync::Arc;
 use sha2::{Digest as _, Sha256};
 use weft_proto::v1;
 
+use super::glob_rule::GlobTable;
 use super::merged_rules::RuleTables;
 use super::merged_rules::{LabelRule, MergedRules};
 use super::policy_pool::{PolicyPool, SHARED_RULES_MIN, SharedPolicy};
+use super::token_rules::TokenRules;
 use super::{AclAccess, AclDecision, AclDefaults, AclResource, Authorizer};
 
 /// The permissions of one token, compiled from the rules of all its policies, roles and identities.
@@ -20,7 +22,7 @@ pub struct TokenAuthorizer {
     /// Large policies shared with other tokens, each paired with its index in the token's `sources`.
     shared: Vec<(usize, Arc<SharedPolicy>)>,
     defaults: AclDefaults,
-    rules: MergedRules,
+    rules: TokenRules,
     fingerprint: u64,
 }
 
@@ -55,15 +57,19 @@ impl TokenAuthorizer {
         shared: Vec<(usize, Arc<SharedPolicy>)>,
         defaults: AclDefaults,
     ) -> Self {
-        let own = RuleTables::new(token.sources.iter().flat_map(|source| &source.rules));
+        let own = || token.sources.iter().flat_map(|source| &source.rules);
         let mut layers: Vec<_> = shared
             .iter()
             .map(|(_, policy)| policy.tables.clone())
             .collect();
         layers.sort_by_key(|layer| layer.digest);
         layers.dedup_by_key(|layer| layer.digest);
-        layers.push(Arc::new(own));
-        let rules = MergedRules::new(layers, defaults.allow);
+        layers.push(Arc::new(RuleTables::new(own())));
+        let globs = shared.iter().filter_map(|(_, policy)| policy.globs.clone());
+        let rules = TokenRules {
+            labels: MergedRules::new(layers, defaults.allow),
+            globs: globs.chain(GlobTable::new(own()).map(Arc::new)).collect(),
+        };
         let fingerprint = fingerprint(&rules, defaults);
         Self {
             token,
@@ -152,15 +158,12 @@ impl Authorizer for TokenAuthorizer {
     }
 
     fn reads_keys_below(&self, prefix: &[u8]) -> (bool, bool) {
-        let rules = self.rules.about(AclResource::Key);
         let read = AclAccess::Read;
-        let covering = self
-            .decision(AclResource::Key, rules.longest_prefix(prefix), read)
-            .allowed;
-        let has_exception = rules
-            .below(prefix)
-            .any(|rule| rule.grants(read) != covering);
-        (covering || has_exception, covering && !has_exception)
+        let for_all = self.rules.all_keys_below(prefix, read);
+        (
+            self.rules.may_read_key_below(prefix),
+            self.decision(AclResource::Key, for_all, read).allowed,
+        )
     }
 
     fn fingerprint(&self) -> u64 {
@@ -182,11 +185,15 @@ const fn by_rule(allowed: bool) -> AclDecision {
 
 /// Hashes all inputs that affect access decisions. The hash is cryptographic because tokens with the same fingerprint
 /// share cached responses, and rule labels are user-controlled. Never returns 0, which is reserved for disabled ACLs.
-fn fingerprint(rules: &MergedRules, defaults: AclDefaults) -> u64 {
+fn fingerprint(rules: &TokenRules, defaults: AclDefaults) -> u64 {
     let mut hasher = Sha256::new();
     hasher.update([u8::from(defaults.allow), u8::from(defaults.key_list_policy)]);
-    for layer in &rules.layers {
+    for layer in &rules.labels.layers {
         hasher.update(layer.digest);
+    }
+    for table in &rules.globs {
+        hasher.update(b"globs");
+        hasher.update(table.digest);
     }
     let [a, b, c, d, e, f, g, h, ..] = <[u8; 32]>::from(hasher.finalize());
     u64::from_le_bytes([a, b, c, d, e, f, g, h]).max(1)

@@ -8,10 +8,11 @@ use std::cmp::Reverse;
 use weft_proto::service_name::{WILDCARD, is_default};
 use weft_proto::v1::{self, AclRuleAccess};
 
+use super::glob_rule::GlobRule;
 use super::merged_rules::{
     LabelRule, NamespaceBlock, granted_access, intention_access, split_name, subject,
 };
-use super::{AclAccess, AclResource, Authorizer as _, TokenAuthorizer, rule_text};
+use super::{AclAccess, AclResource, Authorizer as _, TokenAuthorizer, glob_resource, rule_text};
 
 /// Explanation of why a request is allowed or denied.
 #[derive(Clone, Debug, PartialEq)]
@@ -91,7 +92,18 @@ impl TokenAuthorizer {
             .collect();
         rules.sort_by_key(|matched| {
             let block = NamespaceBlock::of(&matched.rule);
-            Reverse((block.is_none(), block, precedence(&matched.rule, resource)))
+            // Deny globs precede all other rules, and granting globs follow them.
+            let rank = match GlobRule::of(&matched.rule) {
+                Some(glob) if glob.effect(resource).denies() => 2,
+                None => 1,
+                Some(_) => 0,
+            };
+            Reverse((
+                rank,
+                block.is_none(),
+                block,
+                precedence(&matched.rule, resource),
+            ))
         });
         rules
     }
@@ -99,10 +111,6 @@ impl TokenAuthorizer {
 
 /// Returns `true` if `rule` is relevant to the request.
 fn applies(rule: &v1::AclRule, resource: AclResource, name: &[u8], access: AclAccess) -> bool {
-    let Some((about, prefix, label)) = subject(rule) else {
-        return false;
-    };
-    let label = label.as_bytes();
     let name = resource.fold_name(name);
     let (namespace, name) = split_name(resource, &name);
     let is_covered =
@@ -110,6 +118,18 @@ fn applies(rule: &v1::AclRule, resource: AclResource, name: &[u8], access: AclAc
     if !is_covered && namespace != WILDCARD {
         return false;
     }
+    if let Some(glob) = GlobRule::of(rule) {
+        return glob.is_about(resource)
+            && match (resource, access) {
+                (AclResource::KeyPrefix, AclAccess::Write) => glob.pattern.matches_any_below(name),
+                (AclResource::Intention, _) if name == b"*" => true,
+                _ => glob.pattern.matches(name),
+            };
+    }
+    let Some((about, prefix, label)) = subject(rule) else {
+        return false;
+    };
+    let label = label.as_bytes();
     let is_related = match resource {
         AclResource::KeyPrefix => about == AclResource::Key,
         AclResource::Intention => about == AclResource::Service,
@@ -148,7 +168,12 @@ fn is_part_of(rule: &v1::AclRule, deciding: LabelRule<'_>, resource: AclResource
         AclResource::Intention => intention_access(granted_access(rule), rule.intentions()),
         _ => granted_access(rule),
     };
-    subject(rule).is_some_and(|(about, prefix, label)| {
+    let target = if deciding.is_glob {
+        glob_resource(rule).map(|about| (about, false, rule.pattern.as_str().into()))
+    } else {
+        subject(rule)
+    };
+    target.is_some_and(|(about, prefix, label)| {
         prefix == deciding.prefix
             && *label.as_bytes() == *deciding.label
             && (!resource.has_namespaces() || about == AclResource::Service)

@@ -1,4 +1,4 @@
-//! The rules from all of a token's policies and identities, merged and indexed for fast lookups.
+//! The exact and prefix rules from all of a token's policies and identities, merged and indexed for fast lookups.
 //!
 //! An exact label takes precedence over prefixes, and a longer prefix over a shorter prefix. For the same label, the
 //! strongest access level wins. Namespace blocks are tried in the same order until a block has a rule for the name.
@@ -13,13 +13,13 @@ use sha2::{Digest as _, Sha256};
 use weft_proto::service_name::{DEFAULT_NAMESPACE, ServiceName, WILDCARD, is_default};
 use weft_proto::v1::{self, AclRuleAccess};
 
-use super::{AclAccess, AclResource};
+use super::{AclAccess, AclResource, glob_resource};
 use crate::keys;
 
 /// Number of [`AclResource`] variants.
 const RESOURCES: usize = AclResource::Identity as usize + 1;
 /// Wildcard that matches all services in intentions.
-const ALL_SERVICES: &[u8] = b"*";
+pub(super) const ALL_SERVICES: &[u8] = b"*";
 
 /// The compiled rules of a token. Each large policy is a separate layer, shared by all tokens that use the policy.
 pub(super) struct MergedRules {
@@ -27,24 +27,35 @@ pub(super) struct MergedRules {
     /// The namespace blocks of all layers, highest precedence first.
     blocks: Vec<NamespaceBlock>,
     /// True if the default policy is `allow`.
-    allows_by_default: bool,
+    pub(super) allows_by_default: bool,
 }
 
 /// The header of a `namespace` or `namespace_prefix` block. Blocks with higher precedence sort last.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct NamespaceBlock {
-    is_exact: bool,
+    pub(super) is_exact: bool,
     /// The namespace name or prefix, in lowercase.
-    label: Box<str>,
+    pub(super) label: Box<str>,
 }
 
 impl NamespaceBlock {
     /// Returns the namespace block that contains `rule`, or `None` if the rule applies only to the `default` namespace.
     pub(super) fn of(rule: &v1::AclRule) -> Option<Self> {
-        (rule.resource() == v1::AclRuleResource::NamespacedService).then(|| Self {
+        let is_namespaced = matches!(
+            rule.resource(),
+            v1::AclRuleResource::NamespacedService | v1::AclRuleResource::NamespacedServiceGlob
+        );
+        is_namespaced.then(|| Self {
             is_exact: !rule.namespace_prefix,
             label: keys::fold(&rule.namespace).into(),
         })
+    }
+
+    /// Returns a namespace that this block covers, and that no block with higher precedence covers.
+    pub(super) fn example(&self) -> String {
+        // No namespace label contains a tilde.
+        let end = if self.is_exact { "" } else { "~" };
+        format!("{}{end}", self.label)
     }
 
     pub(super) fn covers(&self, namespace: &str) -> bool {
@@ -90,6 +101,8 @@ pub(super) struct LabelRule<'a> {
     pub(super) label: &'a [u8],
     /// True if the label is a prefix rather than an exact name.
     pub(super) prefix: bool,
+    /// True if the label is a pattern. Glob rules are never merged.
+    pub(super) is_glob: bool,
     pub(super) access: AclRuleAccess,
     pub(super) block: Option<&'a NamespaceBlock>,
 }
@@ -170,25 +183,37 @@ impl MergedRules {
         }
     }
 
-    /// Returns the rule that decides `access` to `name`, or `None` if the default policy applies.
-    pub(super) fn deciding(
+    /// Returns the rule that decides `access` to one unqualified, case-folded name, or `None` if there is no such rule.
+    pub(super) fn for_name(
         &self,
+        namespace: &str,
         resource: AclResource,
         name: &[u8],
         access: AclAccess,
     ) -> Option<LabelRule<'_>> {
-        let name = resource.fold_name(name);
-        let (namespace, name) = split_name(resource, &name);
-        match (resource, access) {
-            (AclResource::KeyPrefix, AclAccess::Write) => self.about(resource).find_for_tree(name),
-            (AclResource::Intention, AclAccess::Write) if name == ALL_SERVICES => {
-                self.all_in(namespace, resource, access)
-            }
-            (AclResource::Intention, _) if name == ALL_SERVICES => {
-                self.any_in(namespace, resource, access)
-            }
-            _ => self.first_in(namespace, resource, access, |rules| rules.find(name)),
-        }
+        self.first_in(namespace, resource, access, |rules| rules.find(name))
+    }
+
+    /// Returns all rules for a resource kind that apply in `namespace`. Pass `*` to include all namespaces.
+    pub(super) fn rules_in(
+        &self,
+        namespace: &str,
+        resource: AclResource,
+    ) -> impl Iterator<Item = LabelRule<'_>> {
+        let in_default = is_default(namespace) || !resource.has_namespaces();
+        let namespace = if in_default {
+            DEFAULT_NAMESPACE
+        } else {
+            namespace
+        };
+        let sets = self.in_blocks(resource).chain([self.about(resource)]);
+        sets.filter(move |rules| {
+            namespace == WILDCARD
+                || rules
+                    .block
+                    .map_or(in_default, |block| block.covers(namespace))
+        })
+        .flat_map(|rules| rules.below(b""))
     }
 
     /// Returns the rule that decides whether `access` is granted to at least one name in `namespace`. Pass `*` to
@@ -346,6 +371,7 @@ impl<'a> ResourceRules<'a> {
         Some(LabelRule {
             label: &first.label,
             prefix,
+            is_glob: false,
             access,
             block: self.block,
         })
@@ -361,15 +387,15 @@ impl<'a> ResourceRules<'a> {
         self.get(&found.max_by_key(|rule| rule.label.len())?.label, true)
     }
 
-    /// Returns the rule that decides a recursive delete of `prefix`. The delete requires write access to the prefix,
-    /// and no rule under the prefix may deny writes.
-    fn find_for_tree(self, prefix: &[u8]) -> Option<LabelRule<'a>> {
+    /// Returns the rule that decides `access` to all names under `prefix`, as for a recursive delete. This requires
+    /// access to the prefix, and no rule under the prefix may refuse that access.
+    pub(super) fn find_for_tree(self, prefix: &[u8], access: AclAccess) -> Option<LabelRule<'a>> {
         let covering = self.longest_prefix(prefix);
-        if covering.is_some_and(|rule| !rule.grants(AclAccess::Write)) {
+        if covering.is_some_and(|rule| !rule.grants(access)) {
             return covering;
         }
         self.below(prefix)
-            .find(|rule| !rule.grants(AclAccess::Write))
+            .find(|rule| !rule.grants(access))
             .or(covering)
     }
 
@@ -397,6 +423,11 @@ impl<'a> ResourceRules<'a> {
 }
 
 impl LabelRule<'_> {
+    /// Returns `true` if the rule denies all access, rather than granting a lower level.
+    pub(super) const fn denies(self) -> bool {
+        !self.grants(AclAccess::Read)
+    }
+
     /// Returns `true` if the rule grants `access`.
     pub(super) const fn grants(self, access: AclAccess) -> bool {
         match self.access {
@@ -420,9 +451,13 @@ pub(super) fn split_name(resource: AclResource, name: &[u8]) -> (&str, &[u8]) {
     }
 }
 
-/// Returns the target of a rule as `(resource, is_prefix, label)`, or `None` if the rule kind is unknown to this
-/// version. The label is lowercased for case-insensitive resources. A rule without a label matches every name.
+/// Returns the target of a rule as `(resource, is_prefix, label)`, or `None` for a glob rule, a substitute for a glob
+/// rule, or an unknown kind. The label is lowercased for case-insensitive resources. A rule without a label matches
+/// every name.
 pub(super) fn subject(rule: &v1::AclRule) -> Option<(AclResource, bool, Cow<'_, str>)> {
+    if rule.only_for_older_agents || glob_resource(rule).is_some() {
+        return None;
+    }
     let resource = AclResource::of_rule(rule.resource())?;
     Some(if !resource.has_label() {
         (resource, true, Cow::Borrowed(""))

@@ -9,12 +9,17 @@ mod authorizer;
 pub(crate) mod built_in;
 pub mod docker_host;
 mod explain;
+mod glob_pattern;
+mod glob_rule;
 pub mod identity;
 mod merged_rules;
+pub mod older_agents;
 mod policy_pool;
 mod rule_text;
+mod rule_warnings;
 #[cfg(test)]
 mod tests;
+mod token_rules;
 
 use std::borrow::Cow;
 
@@ -24,7 +29,9 @@ use weft_proto::v1::{self, AclRuleResource};
 
 pub use authorizer::TokenAuthorizer;
 pub use explain::{DecisionPath, MatchedRule};
+pub use glob_pattern::{GLOB_BYTES_MAX, GlobPattern, InvalidGlob};
 pub use policy_pool::PolicyPool;
+pub use rule_warnings::rule_warnings;
 
 /// Accessor id of the anonymous token, which is used for requests that carry no token.
 pub const ANONYMOUS_ACCESSOR: &str = "00000000-0000-0000-0000-000000000002";
@@ -34,6 +41,8 @@ pub const ANONYMOUS_SECRET: &str = "anonymous";
 pub const MANAGEMENT_POLICY: &str = "00000000-0000-0000-0000-000000000001";
 /// Id of the built-in policy `builtin/global-read-only`.
 pub const READ_ONLY_POLICY: &str = "00000000-0000-0000-0000-000000000002";
+/// Minimum cluster version that supports glob rules.
+pub const GLOB_RULES_MIN_VERSION: u32 = 7;
 
 /// A kind of resource in ACL rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -118,10 +127,13 @@ impl AclResource {
             AclRuleResource::Agent => Self::Agent,
             AclRuleResource::Event => Self::Event,
             AclRuleResource::Identity => Self::Identity,
-            AclRuleResource::Key => Self::Key,
-            AclRuleResource::Node => Self::Node,
+            AclRuleResource::Key | AclRuleResource::KeyGlob => Self::Key,
+            AclRuleResource::Node | AclRuleResource::NodeGlob => Self::Node,
             AclRuleResource::Query => Self::Query,
-            AclRuleResource::Service | AclRuleResource::NamespacedService => Self::Service,
+            AclRuleResource::Service
+            | AclRuleResource::NamespacedService
+            | AclRuleResource::ServiceGlob
+            | AclRuleResource::NamespacedServiceGlob => Self::Service,
             AclRuleResource::Session => Self::Session,
             AclRuleResource::Acl => Self::Acl,
             AclRuleResource::Keyring => Self::Keyring,
@@ -203,7 +215,8 @@ pub trait Authorizer: Send + Sync {
     }
 
     /// Returns `(any, all)`: whether the token may read at least one key under the prefix, and whether it may read
-    /// every such key. The result does not depend on which keys exist.
+    /// every such key. The result does not depend on which keys exist. With deny globs, `any` can be `true` although no
+    /// key is readable.
     fn reads_keys_below(&self, _prefix: &[u8]) -> (bool, bool) {
         let key = AclResource::Key;
         let read = AclAccess::Read;
@@ -256,6 +269,25 @@ pub struct AclDefaults {
     /// Whether listing keys requires the `list` permission (`acl.enable_key_list_policy`). If false, every token may
     /// list keys, and the result contains only the keys that the token may read.
     pub key_list_policy: bool,
+}
+
+/// Returns the resource that a glob rule applies to, or `None` for an exact or prefix rule.
+#[must_use]
+pub fn glob_resource(rule: &v1::AclRule) -> Option<AclResource> {
+    match rule.resource() {
+        AclRuleResource::KeyGlob => Some(AclResource::Key),
+        AclRuleResource::NodeGlob => Some(AclResource::Node),
+        AclRuleResource::ServiceGlob | AclRuleResource::NamespacedServiceGlob => {
+            Some(AclResource::Service)
+        }
+        _ => None,
+    }
+}
+
+/// Returns `true` if at least one of the rules is a glob rule.
+#[must_use]
+pub fn has_glob_rules(rules: &[v1::AclRule]) -> bool {
+    rules.iter().any(|rule| glob_resource(rule).is_some())
 }
 
 /// Returns the SHA-256 hash of a token's secret, which the catalog uses to look up the token.

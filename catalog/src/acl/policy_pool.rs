@@ -9,6 +9,7 @@ use prost::Message as _;
 use sha2::{Digest as _, Sha256};
 use weft_proto::v1;
 
+use super::glob_rule::GlobTable;
 use super::merged_rules::RuleTables;
 
 /// Minimum number of rules for a policy to be shared. Smaller policies are merged into each token's tables, which makes
@@ -19,6 +20,7 @@ pub(super) const SHARED_RULES_MIN: usize = 32;
 pub(super) struct SharedPolicy {
     pub(super) rules: Vec<v1::AclRule>,
     pub(super) tables: Arc<RuleTables>,
+    pub(super) globs: Option<Arc<GlobTable>>,
 }
 
 /// The large policies currently used by tokens, keyed by the hash of their rules.
@@ -38,7 +40,12 @@ impl PolicyPool {
         }
         policies.retain(|_, policy| policy.strong_count() > 0);
         let tables = Arc::new(RuleTables::new(rules.iter()));
-        let policy = Arc::new(SharedPolicy { rules, tables });
+        let globs = GlobTable::new(rules.iter()).map(Arc::new);
+        let policy = Arc::new(SharedPolicy {
+            rules,
+            tables,
+            globs,
+        });
         policies.insert(key, Arc::downgrade(&policy));
         policy
     }

@@ -3,7 +3,8 @@
 use weft_base::hcl_string;
 use weft_proto::v1::{self, AclRuleAccess};
 
-use super::AclResource;
+use super::merged_rules::NamespaceBlock;
+use super::{AclResource, glob_resource};
 
 /// White space after the opening brace, between two attributes, and before the closing brace.
 type BlockSpacing = [&'static str; 3];
@@ -21,7 +22,7 @@ pub(super) fn one_line(rule: &v1::AclRule) -> String {
 
 fn text(rule: &v1::AclRule, spacing: BlockSpacing) -> String {
     let inner = text_without_namespace(rule, spacing);
-    if rule.resource() != v1::AclRuleResource::NamespacedService {
+    if NamespaceBlock::of(rule).is_none() {
         return inner;
     }
     let kind = if rule.namespace_prefix { "_prefix" } else { "" };
@@ -42,8 +43,12 @@ fn text_without_namespace(rule: &v1::AclRule, [open, between, close]: BlockSpaci
     if !resource.has_label() {
         return format!("{name} = \"{access}\"");
     }
-    let kind = if rule.prefix { "_prefix" } else { "" };
-    let label = hcl_string(&rule.label);
+    let (kind, label) = match glob_resource(rule) {
+        Some(_) => ("_glob", &rule.pattern),
+        None if rule.prefix => ("_prefix", &rule.label),
+        None => ("", &rule.label),
+    };
+    let label = hcl_string(label);
     let intentions = match rule.intentions() {
         AclRuleAccess::Unspecified => String::new(),
         access => format!("{between}intentions = \"{}\"", access_text(access)),

@@ -1,5 +1,8 @@
 //! Table-driven tests of ACL decisions. Each case has rules, a request and the expected result.
 
+mod glob_properties;
+mod globs;
+
 use std::sync::Arc;
 
 use weft_proto::v1::{self, AclRule, AclRuleAccess, AclRuleResource};
@@ -21,8 +24,22 @@ const DENY_LISTS: AclDefaults = AclDefaults {
 };
 
 /// Parses a rule from a shorthand such as `service_prefix web- read`, `service web read intentions=write` or `operator
-/// write`. `-` represents the empty label.
+/// write`. `-` represents the empty label. `shop: RULE` is in a `namespace` block, and `sh*: RULE` in a
+/// `namespace_prefix` block.
 fn rule(text: &str) -> AclRule {
+    if let Some((block, inner)) = text.split_once(": ") {
+        let inner = rule(inner);
+        let resource = match inner.resource() {
+            AclRuleResource::ServiceGlob => AclRuleResource::NamespacedServiceGlob,
+            _ => AclRuleResource::NamespacedService,
+        };
+        return AclRule {
+            resource: resource.into(),
+            namespace: block.trim_end_matches('*').to_owned(),
+            namespace_prefix: block.ends_with('*'),
+            ..inner
+        };
+    }
     let words: Vec<&str> = text.split(' ').collect();
     let access = |word: &str| match word {
         "read" => AclRuleAccess::Read,
@@ -42,6 +59,9 @@ fn rule(text: &str) -> AclRule {
     };
     if let [_, label, given, ref more @ ..] = words[..] {
         rule.label = if label == "-" { "" } else { label }.to_owned();
+        if glob_resource(&rule).is_some() {
+            rule.pattern = std::mem::take(&mut rule.label);
+        }
         rule.set_access(access(given));
         if let Some(given) = more.first() {
             rule.set_intentions(access(given.trim_start_matches("intentions=")));

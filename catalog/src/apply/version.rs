@@ -6,6 +6,7 @@
 use weft_proto::v1;
 use weft_proto::v1::stamped::Command;
 
+use crate::acl::has_glob_rules;
 use crate::acl::identity::{
     DOCKER_HOST_TEMPLATE, NAMESPACE_READ_TEMPLATE, NAMESPACE_WRITE_TEMPLATE,
     READ_ALL_NAMESPACES_TEMPLATE,
@@ -152,6 +153,11 @@ fn has_fields_of_version_7(command: &Command) -> bool {
             .templated_policies
             .iter()
             .any(|policy| TEMPLATES_OF_VERSION_7.contains(&policy.template_name.as_str())),
+        Command::Acl(v1::AclCommand {
+            op: Some(v1::acl_command::Op::PolicySet(policy)),
+            ..
+        }) => has_glob_rules(&policy.parsed),
+        Command::PreparedQuery(command) => command.query.iter().any(|query| query.merge.is_some()),
         Command::Namespace(command) => command.namespace.iter().any(|row| !row.hosts.is_empty()),
         Command::ConfigEntry(command) => is_entry_of_version_7(command),
         Command::ConfigEntries(batch) => batch.changes.iter().any(is_entry_of_version_7),

@@ -12,6 +12,7 @@ use regex::Regex;
 use weft_proto::service_name::ServiceName;
 use weft_proto::v1::{PreparedQuery, QueryTemplate};
 
+use super::merge::ALL_SOURCES;
 use super::{PreparedQueryError, QUERY_BYTES_MAX, error, is_template};
 
 /// Maximum size of a compiled regular expression in bytes.
@@ -207,6 +208,21 @@ fn each_text(
     ] {
         for (key, text) in map.iter_mut() {
             visit(&format!("{field}[{key}]"), text)?;
+        }
+    }
+    if let Some(merge) = &mut query.merge {
+        for (field, names) in [
+            ("Datacenters", &mut merge.datacenters),
+            ("Peers", &mut merge.peers),
+        ] {
+            for (at, name) in names.iter_mut().enumerate() {
+                let is_all = name == ALL_SOURCES;
+                visit(&format!("Merge.{field}[{at}]"), name)?;
+                // The requested name may choose one source, but not all sources.
+                if !is_all && name == ALL_SOURCES {
+                    name.clear();
+                }
+            }
         }
     }
     if let Some(failover) = &mut query.failover {

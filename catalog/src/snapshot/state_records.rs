@@ -139,6 +139,12 @@ impl CatalogState {
                 && self.history.keys.is_empty()
                 && self.history.config.is_empty()
                 && self.key_history_policies().next().is_none()
+                && self.queries.values().all(|query| query.merge.is_none())
+                && !self
+                    .acl
+                    .policies
+                    .values()
+                    .any(|policy| crate::acl::has_glob_rules(&policy.parsed))
                 && self.namespaces.values().all(|row| row.hosts.is_empty()))
     }
 

@@ -20,7 +20,7 @@ use crate::config_entry::{Kind, ParsedConfigEntry};
 use crate::gateway::older_agents;
 use crate::keys::{self, FoldedName, NamePair, NamePairRef, NameTripleRef};
 use crate::mesh::CONNECT_SCOPE;
-use crate::prepared_query::TemplateRegexCache;
+use crate::prepared_query::{TemplateRegexCache, as_failover};
 use crate::prepared_query_token::with_hashed_token;
 use crate::read::instance_set::entry_changes;
 use crate::record::{IndexRow, IndexTable};
@@ -509,7 +509,16 @@ impl ViewRowCollector<'_> {
         let trace = crate::topics::ReadTrace::off();
         if let Some(query) = self.state.read(&trace).find_prepared_query(name) {
             let id = keys::name(&query.id);
-            let row = ViewRow::PreparedQuery(with_hashed_token(query));
+            let mut query = with_hashed_token(query);
+            if query.merge.is_some() && !self.slice.schema.knows_version_7() {
+                // The state records the name of its datacenter only in its nodes.
+                let node = self.state.nodes.values().next();
+                query = Arc::new(as_failover(
+                    &query,
+                    node.map_or("", |node| &node.datacenter),
+                ));
+            }
+            let row = ViewRow::PreparedQuery(query);
             self.put_one(RowKind::PreparedQuery, &id, row);
         }
     }

@@ -24,7 +24,7 @@ pub(super) struct PolicyArgs {
 enum PolicySubcommand {
     /// Create a policy
     #[command(
-        after_help = "Examples:\n  weft acl policy create -name=kv-shop -rules='key_prefix \"shop/\" { policy = \"write\" }'\n  weft acl policy create -name=kv-shop -description='keys of the shop' -rules=@rules.hcl"
+        after_help = "Examples:\n  weft acl policy create -name=kv-shop -rules='key_prefix \"shop/\" { policy = \"write\" }'\n  weft acl policy create -name=kv-shop -description='keys of the shop' -rules=@rules.hcl\n  weft acl policy create -name=no-secrets -rules='key_glob \"apps/*/secrets/**\" { policy = \"deny\" }'"
     )]
     Create(PolicyCreateArgs),
     /// Delete a policy, and remove it from all tokens and roles

@@ -5,10 +5,12 @@ use http::{Method, StatusCode};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use weft_catalog::acl::{ANONYMOUS_ACCESSOR, MANAGEMENT_POLICY, READ_ONLY_POLICY};
+use weft_api::acl::AclPolicyRecord;
+use weft_catalog::acl::{ANONYMOUS_ACCESSOR, MANAGEMENT_POLICY, READ_ONLY_POLICY, has_glob_rules};
+use weft_config::acl_rules;
 
 use crate::absent_objects::{AbsentObject, closest_listed, with_closest};
-use crate::client::AgentHttpClient;
+use crate::client::{AgentHttpClient, AgentResponse};
 use crate::empty_lists::read_list;
 use crate::failure::{CliExit, CliFailure, CliResult};
 use crate::output::{self, OutputFormat};
@@ -263,9 +265,14 @@ impl RecordTable {
         client: &AgentHttpClient,
         record: &impl Serialize,
     ) -> Result<Value, CliFailure> {
-        let created = client.put(self.one, &[], request_body(json!(record))).await;
+        let record = json!(record);
+        let has_globs = has_globs(&record);
+        let created = client.put(self.one, &[], request_body(record)).await;
         let what = format!("Failed to create new {}", self.noun);
-        created.map_err(|failure| failure.context(&what))?.json()
+        stored_record(
+            &created.map_err(|failure| failure.context(&what))?,
+            has_globs,
+        )
     }
 
     /// Updates the record identified by the ID in `record`, and returns the stored version.
@@ -277,9 +284,13 @@ impl RecordTable {
         let record = json!(record);
         let id = self.id_in(&record);
         let path = format!("{}/{id}", self.one);
+        let has_globs = has_globs(&record);
         let updated = client.put(&path, &[], request_body(record)).await;
         let what = format!("Error updating {} {id:?}", self.noun);
-        updated.map_err(|failure| failure.context(&what))?.json()
+        stored_record(
+            &updated.map_err(|failure| failure.context(&what))?,
+            has_globs,
+        )
     }
 
     /// Deletes a record. `id` must be a full ID, not a prefix.
@@ -352,6 +363,26 @@ pub(super) fn print<T: DeserializeOwned + Default>(
         nothing if nothing.is_empty() => Ok(()),
         text => output::text(text),
     }
+}
+
+/// Returns `true` if the record is a policy with glob rules.
+pub(crate) fn has_globs(record: &Value) -> bool {
+    let policy = weft_api::decode::<AclPolicyRecord>(record).unwrap_or_default();
+    let rules = acl_rules::parse(&policy.rules);
+    rules.is_ok_and(|rules| has_glob_rules(&rules))
+}
+
+/// Returns the record in the response to a write. Fails unless the servers confirm its glob rules, because Consul stores
+/// such rules and ignores them.
+fn stored_record(response: &AgentResponse, has_globs: bool) -> Result<Value, CliFailure> {
+    let applied = response.headers.get_all("x-weft-applied").iter();
+    let mut applied = applied.flat_map(|names| names.to_str().unwrap_or_default().split(','));
+    if has_globs && !applied.any(|name| name.trim() == "globs") {
+        let text = "the policy was stored, but these servers ignore its glob rules, including those that deny";
+        return Err(CliFailure::new(CliExit::Negative, text)
+            .hint("replace them with exact or prefix rules; glob rules need weft 0.3 or later"));
+    }
+    response.json()
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use weft_config::stderr::note;
 
 use super::api::{is_feature_absent, send};
 use crate::acl::record::{
-    AUTH_METHODS, BINDING_RULES, POLICIES, ROLES, RecordTable, TOKENS, is_built_in,
+    AUTH_METHODS, BINDING_RULES, POLICIES, ROLES, RecordTable, TOKENS, has_globs, is_built_in,
 };
 use crate::client::{AgentHttpClient, ClientArgs, decode};
 use crate::failure::{CliExit, CliFailure, CliResult};
@@ -167,6 +167,12 @@ async fn copy_table(
             continue;
         }
         let record = to_target_record(&table.read(source, &id, &[]).await?)?;
+        if has_globs(&record) {
+            note!(
+                "warning: the policy {:?} has glob rules, which Consul ignores and weft enforces; review it",
+                summary.name
+            );
+        }
         let written = table.create(target, &record).await;
         copied.push(CopiedRecord::new(table, &summary, written));
     }

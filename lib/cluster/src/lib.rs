@@ -20,6 +20,7 @@ mod observer;
 mod operator;
 mod peering;
 pub mod query_failover;
+pub mod query_merge;
 mod registration_rights;
 mod relay;
 pub mod sidecar_node;

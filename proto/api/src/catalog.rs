@@ -13,6 +13,8 @@ pub struct CatalogNodeEntry {
     pub node: String,
     pub address: String,
     pub datacenter: String,
+    /// The peer from which the node is imported, or empty for a node of this cluster.
+    pub peer_name: String,
     pub tagged_addresses: BTreeMap<String, String>,
     /// Named `NodeMeta` in responses from `/v1/catalog/service/`.
     #[serde(alias = "NodeMeta")]

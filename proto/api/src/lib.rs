@@ -32,6 +32,7 @@ pub mod namespaces;
 pub mod observation;
 pub mod operator;
 pub mod overview;
+pub mod prepared_queries;
 pub mod round_trip;
 pub mod sessions;
 pub mod upgrade;

@@ -29,7 +29,7 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Status};
 use tower::ServiceExt as _;
 use weft_catalog::ReadTrace;
-use weft_catalog::acl::{AclAccess, AclResource};
+use weft_catalog::acl::{AclAccess, AclResource, older_agents};
 use weft_cluster::{NODE_HEADER, RelayBody, SHARED_WRITES_METADATA};
 use weft_proto::v1;
 use weft_proto::v1::agents_server::AgentsServer;
@@ -412,7 +412,10 @@ impl v1::agents_server::Agents for AgentRpcService {
     ) -> Result<tonic::Response<v1::ResolveTokenReply>, Status> {
         let hash = request.into_inner().secret_hash;
         let token = self.endpoint.access.resolve_token(&hash).await;
-        let token = token.map_err(read_failed)?;
+        let mut token = token.map_err(read_failed)?;
+        if let Some(token) = &mut token {
+            older_agents::add_substitutes(token);
+        }
         let state = self.endpoint.server.state();
         let id = (state.restore_epoch() == 0).then_some(state.cluster_id());
         Ok(tonic::Response::new(v1::ResolveTokenReply {

@@ -61,6 +61,7 @@ pub(super) const GROUPS: &[CommandGroup] = &[
             "sidecar",
             "namespace",
             "peering",
+            "query",
             "connect",
             "proxy",
         ],

@@ -4,6 +4,7 @@ mod agent_tokens;
 mod aws_login;
 mod current_rights;
 mod docker_hosts;
+mod globs;
 mod hidden_data;
 mod login;
 mod matrix;

@@ -478,6 +478,16 @@ impl ExampleFixture {
         if line.starts_with("weft acl") {
             line = line.replace("4e1f…", &self.prepare_acls());
         }
+        if line.starts_with("weft query") {
+            let arguments = [
+                "query",
+                "write",
+                "-name=db-all",
+                "-service=db",
+                "-merge-datacenter=*",
+            ];
+            assert!(self.world.cli(1, &arguments).status.success());
+        }
         if line.contains("7a1c…") {
             let session = at
                 .put("/v1/session/create", r#"{"TTL": "30s"}"#)

@@ -257,3 +257,37 @@ fn session_bound_query_is_deleted_with_session_and_restored_by_snapshot() {
         .ok();
     assert_eq!(at.get(&format!("/v1/query/{bound}")).unwrap().status, 404);
 }
+
+#[test]
+fn several_tags_in_dns_name_select_like_prepared_query() {
+    let w = World::servers(1).clients(1).start();
+    for (port, tags) in [
+        (1, ["primary", "qa"]),
+        (2, ["primary", "prod"]),
+        (3, ["replica", "qa"]),
+    ] {
+        let service = json!({"ID": format!("db-{port}"), "Name": "db", "Port": port, "Tags": tags});
+        w.at(11).as_service("db").register(&service);
+    }
+    create(
+        &w.at(11),
+        &json!({"Name": "qa", "Service": {"Service": "db", "Tags": ["primary", "qa"]}}),
+    );
+    let resolve = |name: &str| dns::udp(&w.address(11), name, SRV, None);
+    w.until("all instances", || {
+        (resolve("db.service.consul").answers.len() == 3).then_some(())
+    });
+    for name in ["qa.query.consul", "primary.tag.qa.tag.db.service.consul"] {
+        assert_eq!(
+            resolve(name).answers,
+            [format!("{name}. 0 SRV 1 1 1 c11.node.dc1.consul.")]
+        );
+    }
+    let name = "replica.tag.prod.tag.db.service.consul";
+    assert_eq!(resolve(name).rcode, 3, "NXDOMAIN");
+    let explained = weft_harness::output_text(&w.cli(11, &["explain", "dns", name]));
+    assert!(
+        explained.contains("has all of the tags replica, prod"),
+        "{explained}"
+    );
+}

@@ -250,3 +250,99 @@ fn wan_addresses_are_returned_for_other_datacenters_only() {
         assert_eq!(answers, [format!("web.service.dc2.consul. 0 A {address}")]);
     }
 }
+
+/// Registers `web` on a node `n9`, with the address `10.0.0.HOST` and the WAN address `192.0.2.HOST`.
+fn register_with_wan_address(at: &Api, host: u8) {
+    let node = json!({"Node": "n9", "Address": format!("10.0.0.{host}"), "TaggedAddresses": {"wan": format!("192.0.2.{host}")},
+        "Service": {"Service": "web", "Port": 80, "Tags": ["primary", "qa"]}});
+    at.put("/v1/catalog/register", node.to_string())
+        .unwrap()
+        .ok();
+}
+
+#[test]
+fn merged_query_returns_partial_results_while_datacenter_is_down() {
+    let world = || {
+        World::plain(1)
+            .with(FAST)
+            .with("-hcl=translate_wan_addrs = true")
+    };
+    let first = world().clients(1).start();
+    let mut second = world()
+        .with("-datacenter=dc2")
+        .with(format!("-retry-join-wan={}", first.address(1)))
+        .start();
+    register_with_wan_address(&first.at(1), 1);
+    register_with_wan_address(&second.at(1), 2);
+    for (name, datacenter) in [("all", "*"), ("remote", "dc2")] {
+        let flags = format!("query write -name={name} -service=web -merge-datacenter={datacenter}");
+        let written = first.cli(11, &Vec::from_iter(flags.split(' ')));
+        assert!(written.status.success(), "{}", output_text(&written));
+    }
+    let agent = first.at(11);
+    let resolve = |n, name: &str| dns::udp(&first.address(n), &format!("{name}.consul"), A, None);
+    let wait_for = |expected: &[&str], failed: Value| {
+        first.until(&format!("{expected:?} over HTTP"), || {
+            // The index must not make a merged query block.
+            let result = read(
+                &agent,
+                "/v1/query/all/execute?near=_agent&index=999999999999",
+            )?;
+            let rows = result["Nodes"].as_array()?.iter();
+            let addresses = Vec::from_iter(rows.filter_map(|row| row["Node"]["Address"].as_str()));
+            (addresses == expected && result["FailedDatacenters"] == failed).then_some(())
+        });
+        let records = expected
+            .iter()
+            .map(|ip| format!("all.query.consul. 0 A {ip}"));
+        let records = Vec::from_iter(records);
+        for n in [1, 11] {
+            first.until(&format!("{expected:?} in DNS at {n}"), || {
+                (resolve(n, "all.query").answers == records).then_some(())
+            });
+        }
+    };
+    wait_for(&["10.0.0.1", "192.0.2.2"], Value::Null);
+    assert_eq!(
+        resolve(11, "remote.query").answers,
+        ["remote.query.consul. 0 A 192.0.2.2"]
+    );
+    let tagged = "primary.tag.qa.tag.web.service.dc2";
+    assert_eq!(
+        resolve(11, tagged).answers,
+        [format!("{tagged}.consul. 0 A 192.0.2.2")]
+    );
+    // An agent of the other datacenter sees the same instances from its own side.
+    second.until("the query of dc1 to resolve in dc2", || {
+        let answers = dns::udp(&second.address(1), "all.query.dc1.consul", A, None).answers;
+        let addresses = answers
+            .iter()
+            .filter_map(|record| record.rsplit(' ').next());
+        addresses.eq(["10.0.0.2", "192.0.2.1"]).then_some(())
+    });
+
+    second.kill(1);
+    wait_for(&["10.0.0.1"], json!(["dc2"]));
+    let printed = output_text(&first.cli(11, &["query", "execute", "all"]));
+    assert!(
+        printed.contains("have not answered: dc2") && printed.contains("10.0.0.1"),
+        "{printed}"
+    );
+    let none = agent.get("/v1/query/remote/execute").unwrap();
+    assert_eq!(
+        (none.status, none.header("X-Weft-Reason")),
+        (503, Some("query.merge.unavailable"))
+    );
+    assert_eq!(resolve(11, "remote.query").rcode, 2, "SERVFAIL");
+    assert!(
+        first
+            .at(1)
+            .metric("weft_http_merged_queries_total{outcome=\"partial\"}")
+            > Some(0.0)
+    );
+    assert!(agent.metric("weft_dns_merged_queries_total{outcome=\"unavailable\"}") > Some(0.0));
+    assert!(first.log(11).contains("dns.sources_failed"));
+
+    second.launch(1);
+    wait_for(&["10.0.0.1", "192.0.2.2"], Value::Null);
+}

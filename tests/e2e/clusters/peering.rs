@@ -294,3 +294,60 @@ fn imported_service_larger_than_raft_entry_stays_in_sync() {
         (rows.as_array()?.len() == 39 && rows[0]["Node"]["Node"] == "n1").then_some(())
     });
 }
+
+#[test]
+fn merged_query_combines_local_and_imported_instances() {
+    let east = cluster("east").start();
+    let west = cluster("west").start();
+    register(&east.at(11), "orders", 1001);
+    register(&west.at(11), "orders", 1002);
+    peer(&east, &west);
+    import_orders(&east, &west, 1001);
+    let write = "query write -name=all -service=orders -merge-datacenter=west -merge-peer=east -merge-peer=north";
+    run(&west, 11, &Vec::from_iter(write.split(' ')));
+    let path = "/v1/query/all/execute?near=_agent";
+    let execute = |api: &Api| {
+        let result = api.try_json(path)?;
+        let rows = result["Nodes"].as_array()?.iter();
+        let rows = rows.map(|row| json!([row["Node"]["PeerName"], row["Service"]["Port"]]));
+        Some(json!([Vec::from_iter(rows), result["FailedPeers"]]))
+    };
+    let shop = west.at(11).as_service("shop");
+    let both = json!([[[null, 1002], ["east", 1001]], ["north"]]);
+    west.until("both instances", || (execute(&shop)? == both).then_some(()));
+    for n in west.names() {
+        let expected = [
+            "all.query.consul. 0 SRV 1 1 1001 c11.node.east.peer.consul.",
+            "all.query.consul. 0 SRV 1 1 1002 c11.node.west.consul.",
+        ];
+        west.until("both instances in DNS", || {
+            (dns::udp(&west.address(n), "all.query.consul", SRV, EDNS).answers == expected)
+                .then_some(())
+        });
+    }
+    // A rule for one name does not cover imported services.
+    let narrow = west
+        .at(11)
+        .with_rules(r#"service "orders" { policy = "read" } node_prefix "" { policy = "read" }"#);
+    assert_eq!(execute(&narrow), Some(json!([[[null, 1002]], ["north"]])));
+
+    // The definition can be edited and written back.
+    let definition = run(&west, 11, &["query", "read", "all"]).replace("north", "south");
+    let file = west.path("query.json");
+    std::fs::write(&file, definition).unwrap();
+    let written = run(&west, 11, &["query", "write", file.to_str().unwrap()]);
+    assert!(written.starts_with("Replaced"), "{written}");
+    assert!(run(&west, 11, &["query", "list"]).contains("west,peer:east,peer:south"));
+
+    let invalid = json!({"Name": "bad", "Service": {"Service": "orders", "Peer": "east", "Merge": {"Peers": ["*"]}}});
+    let reply = west
+        .at(11)
+        .request("POST", "/v1/query", invalid.to_string().as_bytes())
+        .unwrap();
+    assert_eq!(
+        (reply.status, reply.header("X-Weft-Reason")),
+        (400, Some("query.merge"))
+    );
+    run(&west, 11, &["query", "delete", "all"]);
+    assert_eq!(shop.get(path).unwrap().status, 404);
+}

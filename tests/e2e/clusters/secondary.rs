@@ -292,3 +292,18 @@ fn restore_in_secondary_does_not_undo_changes_from_primary() {
     assert!(snapshot("restore").success());
     assert_eq!(token_status(), 403);
 }
+
+#[test]
+fn deny_glob_is_replicated_to_secondary() {
+    let first = acl::denying(1).start();
+    let second = secondary(&first, true);
+    let rules =
+        r#"key_prefix "" { policy = "write" } key_glob "apps/*/secret" { policy = "deny" }"#;
+    let token = acl::token(&first.at(1), rules);
+    let user = second.at(1).with_token(&token.secret);
+    second.until("the token", || {
+        let reply = user.put("/v1/kv/apps/a/color", "red").ok()?;
+        (reply.status == 200).then_some(())
+    });
+    assert_eq!(user.put("/v1/kv/apps/a/secret", "red").unwrap().status, 403);
+}

@@ -233,7 +233,14 @@ pub fn acl_rules(bytes: &[u8]) {
 /// Sorts rules for comparison. The parser groups rules by the spelling of their keys, and their order has no effect on
 /// access.
 fn sorted_rules(mut rules: Vec<v1::AclRule>) -> Vec<v1::AclRule> {
-    rules.sort_by_key(|rule| (rule.resource, rule.prefix, rule.label.clone()));
+    rules.sort_by_key(|rule| {
+        (
+            rule.resource,
+            rule.prefix,
+            rule.label.clone(),
+            rule.pattern.clone(),
+        )
+    });
     rules
 }
 

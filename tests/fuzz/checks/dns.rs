@@ -71,18 +71,20 @@ fn labels(name: &QueriedName) -> Option<String> {
             MeshLookup::Ingress => format!("{name}.ingress"),
         },
         QueriedName::Service {
-            name, tag, port, ..
-        } => match (tag, port) {
+            name, tags, port, ..
+        } => match (&tags[..], port) {
             (_, Some(port)) => format!("{port}.port.{name}.service"),
             // Use the RFC 2782 form, because a tag and a name that both start with an underscore would be parsed as a
             // service and a protocol.
-            (Some(tag), _)
-                if tag.starts_with('_') && !tag.contains('.') && name.starts_with('_') =>
-            {
+            ([tag], _) if tag.starts_with('_') && !tag.contains('.') && name.starts_with('_') => {
                 format!("_{name}._{tag}.service")
             }
-            (Some(tag), _) => format!("{tag}.{name}.service"),
-            (None, None) => format!("{name}.service"),
+            ([], None) => format!("{name}.service"),
+            // Markers would split a tag that has the label `tag` before its last label.
+            ([tag], _) if tag.starts_with("tag.") || tag.contains(".tag.") => {
+                format!("{tag}.{name}.service")
+            }
+            (tags, _) => format!("{}.tag.{name}.service", tags.join(".tag.")),
         },
         _ => return None,
     })

@@ -87,10 +87,38 @@ fn parses_short_form_with_namespace_and_datacenter() {
     }
 }
 
+#[test]
+fn marker_separates_tags() {
+    for (labels, tags) in [
+        ("primary.tag.QA.tag", &["primary", "qa"][..]),
+        ("qa.tag", &["qa"]),
+        ("v1.2.tag.node.tag.ns.tag", &["v1.2", "node", "ns"]),
+        ("a.tag.tag", &["a.tag"]),
+        ("qa.tag.tag.tag", &["qa", "tag"]),
+        ("tag.qa.tag", &["tag", "qa"]),
+        // Without a final marker, the labels are one tag.
+        ("a.b", &["a.b"]),
+        ("a.tag.b", &["a.tag.b"]),
+        ("tag", &["tag"]),
+    ] {
+        let expected = QueriedName::Service {
+            name: "shop/db".into(),
+            tags: tags.iter().map(|tag| (*tag).to_owned()).collect(),
+            port: None,
+            datacenter: Some("dc2".into()),
+        };
+        check(
+            &format!("{labels}.db.service.shop.ns.dc2.dc.consul"),
+            &expected,
+        );
+    }
+    check("qa.tag.service.consul", &svc("tag", Some("qa"), None));
+}
+
 fn svc(name: &str, tag: Option<&str>, dc: Option<&str>) -> QueriedName {
     QueriedName::Service {
         name: name.into(),
-        tag: tag.map(Into::into),
+        tags: Vec::from_iter(tag.map(Into::into)),
         port: None,
         datacenter: dc.map(Into::into),
     }
@@ -133,7 +161,7 @@ fn parses_service_names() {
         "admin.port.web.service.consul.",
         &QueriedName::Service {
             name: "web".into(),
-            tag: None,
+            tags: Vec::new(),
             port: Some("admin".into()),
             datacenter: None,
         },

@@ -4,12 +4,14 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join_all;
 use hickory_proto::op::{Message, ResponseCode};
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 use tokio::sync::OwnedSemaphorePermit;
 use weft_catalog::acl::Authorizer;
 use weft_catalog::view::ViewTopic;
+use weft_cluster::query_merge::MERGE_TIMEOUT;
 use weft_cluster::{CatalogView, CatalogViewState};
 
 use super::compiled_options::CompiledOptions;
@@ -57,6 +59,8 @@ pub(super) enum WaitingFor {
 pub(super) enum MissingData {
     View(ViewTopic),
     RemoteView(RemoteView),
+    /// The views of a merged prepared query. The query is answered without those that do not arrive in time.
+    Sources(Vec<RemoteView>),
     /// The permissions of a token.
     Token(QueriedToken),
 }
@@ -70,6 +74,8 @@ pub(super) struct QueryProgress {
     pub(super) tokens: Vec<(QueriedToken, Arc<dyn Authorizer>)>,
     /// Remote datacenters that did not respond in time. Prepared query failover does not wait for them again.
     pub(super) unresponsive_datacenters: Vec<String>,
+    /// True if a view of a merged prepared query did not arrive in time. The query then waits for no further source.
+    pub(super) has_missed_sources: bool,
 }
 
 impl DnsResolver {
@@ -87,6 +93,7 @@ impl DnsResolver {
             MissingData::View(_) | MissingData::RemoteView(_) => {
                 (progress.views < WAITS_MAX, EmptyResponseCause::NoView)
             }
+            MissingData::Sources(_) => (true, EmptyResponseCause::NoView),
             MissingData::Token(_) => (
                 progress.tokens.len() < TOKENS_MAX,
                 EmptyResponseCause::NoPermissions,
@@ -195,6 +202,15 @@ impl DnsResolver {
                 if !is_known {
                     progress.unresponsive_datacenters.push(view.datacenter);
                 }
+            }
+            MissingData::Sources(views) => {
+                let waits = views
+                    .iter()
+                    .map(|view| receive_view(view.catalog.as_ref(), &view.topic));
+                let arrived = tokio::time::timeout(MERGE_TIMEOUT, join_all(waits)).await;
+                progress.views += 1;
+                progress.has_missed_sources = progress.views >= WAITS_MAX
+                    || !arrived.is_ok_and(|arrived| arrived.iter().all(|is_known| *is_known));
             }
             MissingData::Token(token) => {
                 let resolving = token.authorizer(&self.access);

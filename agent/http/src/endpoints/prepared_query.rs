@@ -6,6 +6,7 @@
 //! See the Consul HTTP API docs, "Prepared queries".
 
 mod failover;
+mod merge;
 mod service_name;
 
 use std::sync::Arc;
@@ -127,6 +128,9 @@ fn current(call: &ApiCall, id: &str) -> Option<Arc<PreparedQuery>> {
 }
 
 fn valid(query: &PreparedQuery) -> Result<(), ApiError> {
+    // The other errors have status 500, as in Consul.
+    prepared_query::check_merge(query)
+        .map_err(|error| ApiError::bad_request(error.reason, error.text))?;
     prepared_query::check(query).map_err(|error| ApiError::internal(error.reason, error.text))?;
     if !query.session.is_empty() && query.session.len() != ID_BYTES {
         let text = "invalid session: index error: UUID must be 36 characters";
@@ -174,13 +178,26 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
 }
 
 /// Handles `GET /v1/query/<id>`, `/v1/query/<id or name>/execute` and `/v1/query/<id or name>/explain`.
-pub(crate) async fn get(call: ApiCall) -> Result<ApiReply, ApiError> {
+pub(crate) async fn get(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let tail = call.path_name()?;
     match tail.rsplit_once('/') {
-        Some((name, "execute")) => execute(&call, name).await,
+        Some((name, "execute")) => {
+            // A merged query never blocks, because the indexes of different datacenters are not comparable.
+            if is_merged(&call, name) {
+                call.query.remove("index");
+            }
+            execute(&call, name).await
+        }
         Some((name, "explain")) => explain(&call, name).await,
         _ => one(&call).await,
     }
+}
+
+fn is_merged(call: &ApiCall, name: &str) -> bool {
+    let state = call.api.deps.backend.state();
+    let trace = ReadTrace::off();
+    let query = state.read(&trace).find_prepared_query(name);
+    query.is_some_and(|query| query.merge.is_some())
 }
 
 async fn one(call: &ApiCall) -> Result<ApiReply, ApiError> {
@@ -219,7 +236,8 @@ async fn execute(call: &ApiCall, name: &str) -> Result<ApiReply, ApiError> {
     let mut own = QueryToken::default();
     for _ in 0..=TOKEN_CHANGES_MAX {
         let missing = parking_lot::Mutex::new(None);
-        let without_instances = parking_lot::Mutex::new(None);
+        // The rendered query, if its execution continues in other datacenters or peers.
+        let continued = parking_lot::Mutex::new(None);
         let reply = read_query(call, |reader, state| {
             let query = reader.find_prepared_query(name)?;
             if call.guard.is_enforced() && query.token != own.secret {
@@ -228,6 +246,10 @@ async fn execute(call: &ApiCall, name: &str) -> Result<ApiReply, ApiError> {
             }
             Some(rendered(call, query, name).map(|mut query| {
                 query.connect |= mesh;
+                if query.merge.is_some() {
+                    *continued.lock() = Some(query);
+                    return ApiReply::empty();
+                }
                 let imported = (!query.peer.is_empty()).then(|| reader.imported(&query.peer));
                 let trace = ReadTrace::off();
                 let mut rows = match &imported {
@@ -245,7 +267,7 @@ async fn execute(call: &ApiCall, name: &str) -> Result<ApiReply, ApiError> {
                 let datacenter = &call.api.deps.info.datacenter;
                 let reply = executed(call, &query, &rows, datacenter, 0);
                 if rows.is_empty() && query.failover.is_some() {
-                    *without_instances.lock() = Some(query);
+                    *continued.lock() = Some(query);
                 }
                 reply
             }))
@@ -253,10 +275,13 @@ async fn execute(call: &ApiCall, name: &str) -> Result<ApiReply, ApiError> {
         let reply = reply.await?;
         match missing.into_inner() {
             None => {
-                return Ok(match without_instances.into_inner() {
-                    None => reply,
-                    Some(query) => failover::fail_over(call, &query, &own, limit, reply).await,
-                });
+                return match continued.into_inner() {
+                    None => Ok(reply),
+                    Some(query) if query.merge.is_some() => {
+                        merge::execute(call, &query, &own, limit, reply).await
+                    }
+                    Some(query) => Ok(failover::fail_over(call, &query, &own, limit, reply).await),
+                };
             }
             Some(secret) => own = QueryToken::resolve(call, secret).await?,
         }
@@ -374,6 +399,12 @@ fn limit(call: &ApiCall) -> Result<usize, ApiError> {
     }
 }
 
+/// Returns the node from which distances are measured, or an empty string for a random order.
+fn near<'a>(call: &'a ApiCall, query: &'a PreparedQuery) -> &'a str {
+    let requested = call.query.get("near").filter(|near| !near.is_empty());
+    requested.unwrap_or(&query.near)
+}
+
 /// Sorts the instances by distance if that is requested, and shuffles them otherwise.
 fn order(
     call: &ApiCall,
@@ -381,8 +412,7 @@ fn order(
     state: &CatalogState,
     rows: &mut [InstanceHealth<'_>],
 ) {
-    let requested = call.query.get("near").filter(|near| !near.is_empty());
-    let near = requested.unwrap_or(&query.near);
+    let near = near(call, query);
     let here = call.agent_node();
     let rng = &mut *call.api.rng.lock();
     if !nearest_first(rows, near, here, call.source(), state, rng) {
@@ -402,15 +432,8 @@ fn executed(
     let reply = ApiReply::json_from(|json| {
         json.object(|json| {
             service_name::write(json, call, query);
-            json.key("Nodes").list(rows, |json, row| {
-                json.object(|json| {
-                    records::node_of(json.key("Node"), row.node, &query.peer);
-                    records::service_of(json.key("Service"), row.service, &query.peer);
-                    json.key("Checks").list(&row.checks, |json, check| {
-                        records::check_of(json, check, &query.peer)
-                    });
-                });
-            });
+            json.key("Nodes")
+                .list(rows, |json, row| write_instance(json, row, &query.peer));
             json.key("DNS")
                 .object(|json| json.key("TTL").string(&query.dns_ttl));
             json.key("Datacenter").string(if query.peer.is_empty() {
@@ -426,6 +449,16 @@ fn executed(
         Some(reason) => reply.with(WEFT_REASON, HeaderValue::from_static(reason)),
         None => reply,
     }
+}
+
+fn write_instance(json: &mut JsonWriter, row: &InstanceHealth<'_>, peer: &str) {
+    json.object(|json| {
+        records::node_of(json.key("Node"), row.node, peer);
+        records::service_of(json.key("Service"), row.service, peer);
+        json.key("Checks").list(&row.checks, |json, check| {
+            records::check_of(json, check, peer)
+        });
+    });
 }
 
 /// Returns the reason code for an empty result if the query has failover targets, or `None` if it has no failover.
@@ -516,6 +549,15 @@ fn write_service(json: &mut JsonWriter, call: &ApiCall, query: &PreparedQuery) {
     if !query.peer.is_empty() {
         json.key("Peer").string(&query.peer);
     }
+    if let Some(merge) = &query.merge {
+        json.key("Merge").object(|json| {
+            for (key, names) in [("Datacenters", &merge.datacenters), ("Peers", &merge.peers)] {
+                if !names.is_empty() {
+                    json.key(key).strings(names);
+                }
+            }
+        });
+    }
 }
 
 /// Writes an empty list as `null`, like Go does with a nil slice.
@@ -558,6 +600,7 @@ fn parse(call: &ApiCall, body: &JsonObject<'_>) -> Result<PreparedQuery, ApiErro
             "Service",
             "SamenessGroup",
             "Failover",
+            "Merge",
             "OnlyPassing",
             "IgnoreCheckIDs",
             "Near",
@@ -589,6 +632,10 @@ fn parse(call: &ApiCall, body: &JsonObject<'_>) -> Result<PreparedQuery, ApiErro
         failover: service
             .object("Failover")?
             .map(|at| failover(&at, &key))
+            .transpose()?,
+        merge: service
+            .object("Merge")?
+            .map(|at| merge::parse(&at))
             .transpose()?,
         service: key,
         only_passing: service.flag("OnlyPassing")?,

@@ -14,6 +14,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
+use weft_cluster::query_merge::MergeOutcome;
 use weft_proto::duration_histogram::DurationHistogram;
 
 use crate::overload::write_metrics::WriteQueueMetrics;
@@ -86,6 +87,7 @@ pub(crate) struct HttpMetrics {
     body_warnings: Family<BodyWarningLabels, Counter>,
     kv_watch_resets: Counter,
     logins: Family<[(&'static str, String); 2], Counter>,
+    merged_queries: Family<[(&'static str, &'static str); 1], Counter>,
 }
 
 impl HttpMetrics {
@@ -113,6 +115,7 @@ impl HttpMetrics {
             body_warnings: Family::default(),
             kv_watch_resets: Counter::default(),
             logins: Family::default(),
+            merged_queries: Family::default(),
             routes,
         };
         registry.register(
@@ -195,7 +198,17 @@ impl HttpMetrics {
             "Logins with an auth method, by the method's type and the outcome",
             metrics.logins.clone(),
         );
+        registry.register(
+            "weft_http_merged_queries",
+            "Executions of prepared queries that merge datacenters or peers, by outcome",
+            metrics.merged_queries.clone(),
+        );
         metrics
+    }
+
+    pub(crate) fn count_merged_query(&self, outcome: MergeOutcome) {
+        let labels = [("outcome", outcome.label())];
+        self.merged_queries.get_or_create(&labels).inc();
     }
 
     pub(crate) fn count_body_warning(&self, route: &'static ApiRoute, reason: &'static str) {

@@ -107,6 +107,16 @@ impl MigrationRequest<'_> {
         {
             return Ok(ForwardOutcome::BelongsHere(RelayBody::Whole(body)));
         }
+        if let Some(feature) = data.ignored_feature(&body).filter(|_| !self.is_read()) {
+            let text = format!(
+                "Consul owns the data, and would ignore {feature}; nothing was changed. Write this again after `weft migrate bridge -finish`"
+            );
+            return Err(ApiError::new(
+                StatusCode::CONFLICT,
+                "migration.unavailable",
+                text,
+            ));
+        }
         let mut result = self.confirmed_response(data, &body).await;
         // Fall back to weft's copy of the data if Consul is down or too old to support the request. Blocking queries do
         // not fall back, because the client must not see the copy's higher index.

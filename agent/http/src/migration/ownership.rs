@@ -5,7 +5,9 @@
 use bytes::Bytes;
 use http::Method;
 use serde_json::json;
+use weft_catalog::acl::has_glob_rules;
 use weft_catalog::{CatalogState, ReadTrace};
+use weft_config::acl_rules;
 use weft_proto::json::{JsonObject, decode, input};
 use weft_proto::migration::{AGENT_CHECK, CONSUL_ENTRY_KINDS, MIRRORED_AGENT_CHECK};
 
@@ -70,6 +72,27 @@ impl ConsulData {
             }
             _ => return None,
         })
+    }
+
+    /// Returns the feature of weft in the body of a write that Consul would not apply, if there is one.
+    pub(super) fn ignored_feature(self, body: &[u8]) -> Option<&'static str> {
+        if !matches!(self, Self::Acls | Self::Queries) {
+            return None;
+        }
+        let body = decode::parse(body).ok()?;
+        let body = JsonObject::root(&body).ok()?;
+        if self == Self::Queries {
+            return body
+                .object("Service")
+                .ok()??
+                .get("Merge")
+                .map(|_| "Service.Merge");
+        }
+        let text = body.text("Rules").ok()?;
+        // Consul accepts some rules that weft cannot parse, such as a glob rule with an invalid pattern.
+        let has_globs =
+            acl_rules::parse(&text).map_or(text.contains("_glob"), |rules| has_glob_rules(&rules));
+        has_globs.then_some("the glob rules")
     }
 
     /// Returns `true` if Consul owns the record that the request refers to. The name is read from the path, falling

@@ -64,6 +64,11 @@ impl QueryString {
         self.get(name).is_some()
     }
 
+    /// Removes all values of a parameter.
+    pub(crate) fn remove(&mut self, name: &str) {
+        self.pairs.retain(|(key, _)| key != name);
+    }
+
     /// Encodes the parameters, sorted by name, for use in error messages. Omits `token`, because error messages are
     /// logged.
     pub(crate) fn encode(&self) -> String {

@@ -1,5 +1,6 @@
 //! Tests for `/v1/acl/*`, with tokens, policies and roles stored in a real catalog.
 
+mod globs;
 mod invalid_changes;
 mod narrowing_fields;
 mod why;

@@ -1,6 +1,7 @@
 //! Tests for ACL tokens, policies, roles, auth methods and binding rules in the replicated state.
 
 mod commands;
+mod globs;
 mod resolution;
 mod snapshots;
 

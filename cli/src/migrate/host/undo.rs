@@ -181,7 +181,7 @@ fn require_consul_owns(phase: Option<&str>) -> CliResult {
         }
     };
     Err(refusal(why).hint(
-        "use -force to roll back anyway; data that was written in weft is not copied to Consul",
+        "use -force to roll back anyway; data that was written in weft is not copied to Consul, and Consul ignores glob rules in ACL policies",
     ))
 }
 

@@ -182,6 +182,26 @@ fn server_checks_token_on_every_agent_rpc() {
     assert!(problems.is_empty(), "\n{}", problems.join("\n"));
 }
 
+#[test]
+fn resolved_token_has_substitute_for_deny_glob() {
+    let stage = Stage::open();
+    let secret = stage.token(r#"service_glob "db-*" { policy = "deny" }"#);
+    let hash = weft_catalog::acl::secret_hash(&secret);
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let reply = runtime.block_on(async { connect(&stage).resolve_token(&hash).await });
+    let sources = reply.unwrap().token.unwrap().sources;
+    let substitute = v1::AclRule {
+        resource: v1::AclRuleResource::Service.into(),
+        label: "db-".to_owned(),
+        prefix: true,
+        access: v1::AclRuleAccess::Deny.into(),
+        intentions: v1::AclRuleAccess::Deny.into(),
+        only_for_older_agents: true,
+        ..v1::AclRule::default()
+    };
+    assert_eq!(sources.last().unwrap().rules, [substitute]);
+}
+
 /// Returns a description and token secret for each caller, and whether the call is expected to succeed.
 fn callers(stage: &Stage, rules: &str) -> [(&'static str, String, bool); 4] {
     let is_open = rules.is_empty();

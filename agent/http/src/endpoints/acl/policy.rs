@@ -4,8 +4,11 @@
 //!
 //! See the Consul HTTP API docs, "ACL Policies".
 
-use weft_catalog::acl::{MANAGEMENT_POLICY, READ_ONLY_POLICY};
-use weft_catalog::{CatalogState, ReadTrace};
+use std::sync::Arc;
+
+use http::{HeaderName, HeaderValue};
+use weft_catalog::acl::{MANAGEMENT_POLICY, READ_ONLY_POLICY, has_glob_rules, rule_warnings};
+use weft_catalog::{CatalogState, IndexedResult, ReadTrace};
 use weft_config::acl_rules;
 use weft_proto::ids;
 use weft_proto::json::{DecodeError, JsonObject};
@@ -14,14 +17,21 @@ use weft_proto::v1::{self, acl_command::Op};
 use super::endpoint::is_import;
 use super::endpoint::{
     current_state, decode_body, deleted_after_write, require_enabled, require_writable,
-    show_record, show_records, write,
+    show_records, write,
 };
 use super::json::{write_policy, write_policy_stub};
 use super::names::{is_policy_name, is_uuid};
 use super::request_body::AclRequestBody;
+use crate::request::blocking::{ReadFeatures, ReadPass, ReadResult, read};
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
+use crate::request::warnings::with_warnings;
+
+/// Confirms that the glob rules of a written policy are enforced. Consul stores such rules and ignores them.
+const APPLIED: HeaderName = HeaderName::from_static("x-weft-applied");
+/// Reason ID of a warning about a deny rule that protects less than it appears to.
+const INEFFECTIVE_REASON: &str = "acl.policy.ineffective_rule";
 
 fn parse(object: &JsonObject<'_>) -> Result<v1::AclPolicy, DecodeError> {
     Ok(v1::AclPolicy {
@@ -86,7 +96,43 @@ async fn put(call: &ApiCall, policy: v1::AclPolicy) -> Result<ApiReply, ApiError
     let trace = ReadTrace::off();
     let written = state.read(&trace).acl_policy(&id).rows;
     let written = written.ok_or_else(|| deleted_after_write("policy"))?;
-    Ok(ApiReply::json_from(|json| write_policy(json, written)))
+    if let Some(detail) = rule_warnings(&written.parsed).first() {
+        call.api
+            .metrics
+            .count_body_warning(call.route, INEFFECTIVE_REASON);
+        tracing::warn!(reason = INEFFECTIVE_REASON, acl.policy = %written.name, %detail, "a deny rule protects less than it appears to");
+    }
+    let reply = policy_reply(written);
+    Ok(if has_glob_rules(&written.parsed) {
+        reply.with(APPLIED, HeaderValue::from_static("globs"))
+    } else {
+        reply
+    })
+}
+
+/// Builds the response with a policy, and with the warnings about its rules.
+fn policy_reply(policy: &v1::AclPolicy) -> ApiReply {
+    let warnings = rule_warnings(&policy.parsed).into_iter();
+    with_warnings(
+        ApiReply::json_from(|json| write_policy(json, policy)),
+        warnings
+            .map(|warning| format!("Rules: {warning}"))
+            .collect(),
+    )
+}
+
+async fn show_policy(
+    call: &ApiCall,
+    find: impl for<'a> Fn(&ReadPass<'a>) -> IndexedResult<Option<&'a Arc<v1::AclPolicy>>> + Send + Sync,
+) -> Result<ApiReply, ApiError> {
+    read(call, ReadFeatures::PLAIN, |pass| {
+        let found = find(pass);
+        let reply = found
+            .rows
+            .map_or_else(|| unknown().into_reply(), |policy| policy_reply(policy));
+        ReadResult::coarse(found.index.get(), reply)
+    })
+    .await
 }
 
 /// Validates the policy against the existing policies and parses its rules. Generates an ID if the policy is new.
@@ -183,25 +229,13 @@ fn unknown() -> ApiError {
 pub(crate) async fn get(call: ApiCall) -> Result<ApiReply, ApiError> {
     require_enabled(&call)?;
     let id = call.required_name("Missing policy ID")?;
-    show_record(
-        &call,
-        |pass| pass.reader.acl_policy(&id),
-        unknown,
-        |json, _, policy| write_policy(json, policy),
-    )
-    .await
+    show_policy(&call, |pass| pass.reader.acl_policy(&id)).await
 }
 
 pub(crate) async fn get_by_name(call: ApiCall) -> Result<ApiReply, ApiError> {
     require_enabled(&call)?;
     let name = call.required_name("Missing policy Name")?;
-    show_record(
-        &call,
-        |pass| pass.reader.acl_policy_by_name(&name),
-        unknown,
-        |json, _, policy| write_policy(json, policy),
-    )
-    .await
+    show_policy(&call, |pass| pass.reader.acl_policy_by_name(&name)).await
 }
 
 pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {

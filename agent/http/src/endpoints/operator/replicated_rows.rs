@@ -6,6 +6,7 @@
 
 use http::StatusCode;
 use prost::Message as _;
+use weft_catalog::acl::older_agents::replace_glob_rules;
 use weft_catalog::config_entry::Kind;
 use weft_catalog::mesh_ca_without_keys;
 use weft_catalog::protection::restricts_all_namespaces;
@@ -15,6 +16,8 @@ use crate::request::blocking::{ReadFeatures, ReadPass, ReadResult, read};
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
+
+const APPROXIMATED_REASON: &str = "acl.glob.approximated";
 
 /// Returns the replicated config entries and the namespaces.
 ///
@@ -65,6 +68,10 @@ pub(crate) async fn config_entries(call: ApiCall) -> Result<ApiReply, ApiError> 
     .await
 }
 
+/// Returns the replicated ACL records.
+///
+/// A datacenter before cluster version 7 does not send the `globs` parameter, and receives substitutes for deny globs.
+/// Rejecting its request instead would leave its outdated policies and deleted tokens in effect.
 pub(crate) async fn acl(call: ApiCall) -> Result<ApiReply, ApiError> {
     // Return an error rather than an empty list, which would make the secondary datacenters delete their tokens.
     if !call.api.deps.access.is_enabled() {
@@ -76,7 +83,13 @@ pub(crate) async fn acl(call: ApiCall) -> Result<ApiReply, ApiError> {
         ));
     }
     send(&call, |pass| {
-        let found = pass.reader.shared_acl();
+        let mut found = pass.reader.shared_acl();
+        if !call.query.has("globs")
+            && replace_glob_rules(&mut found.rows)
+            && let Some(repeated) = call.api.admit_warning(APPROXIMATED_REASON)
+        {
+            warn_of_substitutes(repeated);
+        }
         let rows = v1::PrimaryRows {
             acl: Some(found.rows),
             ..v1::PrimaryRows::default()
@@ -84,6 +97,15 @@ pub(crate) async fn acl(call: ApiCall) -> Result<ApiReply, ApiError> {
         (found.index.get(), Ok(rows))
     })
     .await
+}
+
+fn warn_of_substitutes(repeated: u64) {
+    tracing::warn!(
+        reason = APPROXIMATED_REASON,
+        repeated,
+        "a secondary datacenter does not support glob rules, so it denies more than the policies \
+         do; upgrade it and finalize the upgrade"
+    );
 }
 
 pub(crate) async fn ca(call: ApiCall) -> Result<ApiReply, ApiError> {

@@ -42,9 +42,7 @@ pub(super) async fn fail_over(
                 peer,
             ),
             QueryPlace::Datacenter(name) => (
-                instances_in(datacenters, &name, query)
-                    .await
-                    .unwrap_or_default(),
+                instances_in(call, &name, query).await.unwrap_or_default(),
                 name,
                 String::new(),
             ),
@@ -69,12 +67,12 @@ pub(super) async fn fail_over(
 }
 
 /// Returns a state with the query's instances in the datacenter `name`, or `None` if that datacenter is unreachable.
-async fn instances_in(
-    datacenters: Option<&RemoteDatacenters>,
+pub(super) async fn instances_in(
+    call: &ApiCall,
     name: &str,
     query: &PreparedQuery,
 ) -> Option<Arc<CatalogState>> {
-    let views = datacenters?.views(name)?;
+    let views = call.api.deps.datacenters.as_ref()?.views(name)?;
     let topic = instances_topic(query);
     let known = views.wait(&topic, views.first_wait()).await;
     let current = match known {
@@ -82,7 +80,9 @@ async fn instances_in(
         Err(unknown) => Err(unknown.to_string()),
     };
     if let Err(error) = current {
-        tracing::warn!(reason = "dc.unreachable", http.dc = name, %error, "a prepared query cannot be executed in another datacenter");
+        if let Some(repeated) = call.api.admit_warning("dc.unreachable") {
+            tracing::warn!(reason = "dc.unreachable", http.dc = name, %error, repeated, "a prepared query cannot be executed in another datacenter");
+        }
         return None;
     }
     views.look(&topic).map(|seen| seen.state)

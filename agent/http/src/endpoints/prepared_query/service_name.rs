@@ -115,9 +115,11 @@ pub(super) fn split<'q>(query: &'q PreparedQuery, state: &CatalogState) -> Servi
     }
 }
 
-/// Returns `true` if the query targets a peer, directly or through failover. A peer's namespaces need not exist
-/// locally.
+/// Returns `true` if the query targets a peer, directly, through failover or in a merge. A peer's namespaces need not
+/// exist locally.
 fn is_for_peer(query: &PreparedQuery) -> bool {
     let mut targets = query.failover.iter().flat_map(|failover| &failover.targets);
-    !query.peer.is_empty() || targets.any(|target| !target.peer.is_empty())
+    !query.peer.is_empty()
+        || targets.any(|target| !target.peer.is_empty())
+        || query.merge.iter().any(|merge| !merge.peers.is_empty())
 }

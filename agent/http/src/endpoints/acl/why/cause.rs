@@ -6,7 +6,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use weft_base::ShellCommand;
-use weft_catalog::acl::{AclAccess, AclResource, Authorizer as _, MatchedRule, TokenAuthorizer};
+use weft_catalog::acl::{
+    AclAccess, AclResource, Authorizer as _, MatchedRule, TokenAuthorizer, glob_resource,
+};
 use weft_catalog::{ReadTrace, StateReader};
 use weft_proto::clock::rfc3339;
 use weft_proto::ids::UnixMillis;
@@ -52,6 +54,7 @@ pub(super) fn explain(facts: &DecisionFacts<'_>) -> AccessExplanation {
         return explanation;
     }
     let mut explanation = limited_to_other_datacenter(facts)
+        .or_else(|| explain_deny_glob(facts))
         .or_else(|| explain_missing_intention_rule(facts))
         .or_else(|| explain_insufficient_rule(facts))
         .unwrap_or_else(|| explain_no_matching_rule(facts));
@@ -180,6 +183,28 @@ fn datacenters(reader: StateReader<'_>, token: &v1::AclToken) -> BTreeSet<String
     found
 }
 
+/// Explains a denial by a glob rule. No additional rule can override it, so the only remedy is to remove the rule.
+fn explain_deny_glob(facts: &DecisionFacts<'_>) -> Option<AccessExplanation> {
+    let deciding = facts.path.deciding.as_ref();
+    let deciding = deciding.filter(|deciding| glob_resource(&deciding.rule).is_some())?;
+    let permission = facts.permission;
+    let is_tree =
+        permission.resource == AclResource::KeyPrefix && permission.access == AclAccess::Write;
+    let what = if is_tree {
+        "keys that could be under this prefix"
+    } else {
+        "it"
+    };
+    let trace = ReadTrace::off();
+    Some(AccessExplanation {
+        cause: format!(
+            "{} denies {what}. A glob that denies has precedence over all other rules.",
+            describe(deciding)
+        ),
+        fix: remove_rule(facts.state.read(&trace), deciding).unwrap_or_default(),
+    })
+}
+
 /// Explains a denial where the token has write access to a service but not to that service's intentions.
 fn explain_missing_intention_rule(facts: &DecisionFacts<'_>) -> Option<AccessExplanation> {
     let permission = facts.permission;
@@ -216,7 +241,9 @@ fn explain_insufficient_rule(facts: &DecisionFacts<'_>) -> Option<AccessExplanat
     {
         let same_label =
             loser.rule.label == deciding.rule.label && loser.rule.prefix == deciding.rule.prefix;
-        let precedence = if same_label {
+        let precedence = if glob_resource(&loser.rule).is_some() {
+            "a glob cannot override a rule that denies"
+        } else if same_label {
             "deny has precedence over any other access"
         } else if deciding.rule.prefix {
             "the rule with the longer prefix has precedence"
