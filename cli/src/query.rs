@@ -45,7 +45,7 @@ enum QuerySubcommand {
     Read(QueryNameArgs),
     /// Create a prepared query, or replace the query with the same name
     #[command(
-        after_help = "Examples:\n  weft query write -name=main-db -service=db -tag=primary -only-passing\n  weft query write -name=db-all -service=db -merge-datacenter=dc1 -merge-datacenter=dc2 -merge-peer=east"
+        after_help = "Examples:\n  weft query write -name=main-db -service=db -tag=primary -only-passing\n  weft query write -name=db-all -service=db -merge-datacenter=dc1 -merge-peer=east"
     )]
     Write(Box<QueryWriteArgs>),
 }

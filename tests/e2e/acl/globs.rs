@@ -66,6 +66,7 @@ fn deny_glob_protects_keys_on_every_path_and_after_restore() {
     let deleted = w.cli(11, &["acl", "policy", "delete", "-name=no-secrets"]);
     assert!(deleted.status.success(), "{}", output_text(&deleted));
     w.at(1).put("/v1/snapshot", archive).unwrap().ok();
+    w.kill(1);
     w.restart(1);
     w.settle();
     w.until("the client agent to reconnect", || {

@@ -302,11 +302,12 @@ fn merged_query_returns_partial_results_while_datacenter_is_down() {
             });
         }
     };
+    // The client agent started before `dc2`, and learns of it because a query names it.
+    first.until("the remote instance", || {
+        (resolve(11, "remote.query").answers == ["remote.query.consul. 0 A 192.0.2.2"])
+            .then_some(())
+    });
     wait_for(&["10.0.0.1", "192.0.2.2"], Value::Null);
-    assert_eq!(
-        resolve(11, "remote.query").answers,
-        ["remote.query.consul. 0 A 192.0.2.2"]
-    );
     let tagged = "primary.tag.qa.tag.web.service.dc2";
     assert_eq!(
         resolve(11, tagged).answers,

@@ -134,6 +134,10 @@ impl SourceReader<'_> {
         let directory = self.resolver.datacenters.as_ref();
         let remote = directory.map_or(Some(Vec::new()), |directory| directory.names());
         let sources = MergeSources::datacenters(merge, here, remote.as_deref());
+        if let Some((directory, unknown)) = directory.zip(sources.failed.first()) {
+            // Asking for an unknown datacenter makes a client agent refresh its list of datacenters early.
+            drop(directory.catalog(unknown));
+        }
         execution.failed.extend(sources.failed);
         for datacenter in sources.known {
             let with_query = with_query.filter(|_| datacenter == *here);
