@@ -50,6 +50,26 @@ test("policy editor previews permissions and shows the line of an error", () =>
     await page.waitForURL(`${ui}acls/policies`);
   }));
 
+test("policy shows the warning about a star in a deny rule until a glob rule replaces it", () =>
+  withPage({}, async (page, ui) => {
+    const rules = (kind) => `service_prefix "" { policy = "read" }\n${kind} "pay*" { policy = "deny" }`;
+    await page.goto(`${ui}acls/policies/create`);
+    await page.getByText("Names, prefixes and patterns").click();
+    await page.getByText("A matching pattern that denies always wins.").waitFor();
+    await page.getByLabel("Name", { exact: true }).fill("no-payments");
+    await page.getByRole("textbox", { name: "Rules" }).fill(rules("service"));
+    await page.getByRole("button", { name: "Create policy" }).click();
+    const warning = page.getByText('service "pay*" denies only names with a literal *');
+    await warning.waitFor();
+    await page.getByRole("textbox", { name: "Rules" }).fill(rules("service_glob"));
+    await page
+      .getByText(/reads \d+ of \d+, not payments/)
+      .first()
+      .waitFor();
+    await page.getByRole("button", { name: "Save" }).click();
+    await warning.waitFor({ state: "detached" });
+  }));
+
 test("concurrently modified policy is not overwritten", () =>
   withPage({}, async (page, ui, { api }) => {
     await page.goto(`${ui}acls/policies`);

@@ -1,7 +1,8 @@
 import assert from "node:assert/strict";
 import test from "node:test";
 
-import { withPage } from "./browser.mjs";
+import { withCluster, withPage } from "./browser.mjs";
+import { startEmpty, transact } from "./cluster/others.mjs";
 
 const write = (api, key, data) => api.put(`/v1/kv/${key}`, data);
 const valueOf = async (api, key) => (await api.send("GET", `/v1/kv/${key}?raw`)).text();
@@ -111,4 +112,104 @@ test("binary value is shown as hex and can be downloaded", () =>
     await page.getByRole("button", { name: "Download" }).click();
     const stream = await (await download).createReadStream();
     assert.deepEqual(Buffer.concat(await stream.toArray()), bytes);
+  }));
+
+const recordOf = async (api, key) => (await api.get(`/v1/kv/${key}`))[0];
+
+test("TTL can be set, renewed, changed and removed, and survives an edit of the value", () =>
+  withPage({}, async (page, ui, { api }) => {
+    await write(api, "lease/a?flags=7", "one");
+    await page.goto(`${ui}kv/lease/a/edit`);
+    const setTtl = async (text) => {
+      await page.getByRole("dialog").getByRole("textbox", { name: "TTL" }).fill(text);
+      await page.keyboard.press("Enter");
+    };
+    await page.getByRole("button", { name: "Set TTL…" }).click();
+    await setTtl("soon");
+    await page.getByRole("heading", { name: "The agent rejected the request" }).waitFor();
+    await setTtl("1h");
+    await page.getByText(/^TTL 1h, expires in 60 min$/).waitFor();
+    assert.equal(await valueOf(api, "lease/a"), "one");
+
+    await page.getByLabel("Value", { exact: true }).fill("two");
+    await page.getByRole("button", { name: "Save" }).click();
+    await page.getByText("Saved lease/a").waitFor();
+    const saved = await recordOf(api, "lease/a");
+    assert.match(saved.TTL, /^1h/);
+
+    await page.getByRole("button", { name: "Renew TTL" }).click();
+    await page.getByText("Renewed the TTL of lease/a").waitFor();
+    assert.ok(Date.parse((await recordOf(api, "lease/a")).ExpiresAt) > Date.parse(saved.ExpiresAt));
+
+    await page.getByRole("button", { name: "Change TTL…" }).click();
+    await setTtl("10m");
+    await page.getByText(/^TTL 10m, expires in/).waitFor();
+    await page.getByRole("button", { name: "Change TTL…" }).click();
+    await page.getByRole("button", { name: "Remove TTL" }).click();
+    await page.getByRole("button", { name: "Set TTL…" }).waitFor();
+    const { TTL, Flags, Value } = await recordOf(api, "lease/a");
+    assert.deepEqual([TTL, Flags, atob(Value)], [undefined, 7, "two"]);
+  }));
+
+test("key that is created with a TTL disappears when it expires", () =>
+  withPage({}, async (page, ui) => {
+    await page.goto(`${ui}kv/lease/create`);
+    await page.getByLabel("Name below lease/").fill("short");
+    await page.getByLabel("TTL").fill("5s");
+    await page.keyboard.press("Enter");
+    await page.getByText(/^TTL 5s/).waitFor();
+    await page.getByRole("heading", { name: "There is no key lease/short" }).waitFor();
+  }));
+
+/** Writes `length` keys, such as `PREFIX00001`. */
+const writeMany = (api, prefix, length) =>
+  transact(
+    api,
+    Array.from({ length }, (_, index) => ({ KV: { Verb: "set", Key: prefix + String(index).padStart(5, "0") } })),
+  );
+
+test("large folder is loaded in pages and shows counts", () =>
+  withCluster(startEmpty, {}, async (page, ui, { api }) => {
+    await writeMany(api, "big/flat/", 2_500);
+    await writeMany(api, "big/other/", 7_600);
+    const unpaged = [];
+    page.on("request", (request) => /\?keys(?!.*(per_page|count))/.test(request.url()) && unpaged.push(request.url()));
+    await page.goto(`${ui}kv/big/`);
+    await page.getByText("10,100 keys, including subfolders.").waitFor();
+    await page.getByRole("row", { name: "other/ 7.6 k" }).waitFor();
+    await page.getByRole("link", { name: "flat/" }).click();
+    await page.getByText("2,500 keys. Only the first 1,000 of 2,500 rows are loaded.").waitFor();
+    const more = page.getByRole("button", { name: "Show more" });
+    await more.click();
+    await page.getByText("Only the first 2,000 of 2,500 rows are loaded.").waitFor();
+    await more.click();
+    await more.waitFor({ state: "detached" });
+    assert.equal(await page.getByRole("table").getAttribute("aria-rowcount"), "2501");
+    assert.deepEqual(unpaged, []);
+    await page.getByRole("button", { name: "Delete folder…" }).click();
+    await page.getByRole("dialog", { name: "Delete 2,500 keys?" }).getByText("00000, 00001 and 2,498 more").waitFor();
+  }));
+
+test("key browser works with servers that ignore pages, counts, TTLs and history", () =>
+  withCluster(startEmpty, {}, async (page, ui, { api }) => {
+    await writeMany(api, "old/flat/", 1_200);
+    await write(api, "old/color", "red");
+    await page.route("**/v1/kv/**", (route) => {
+      const url = new URL(route.request().url());
+      for (const name of ["per_page", "next_token", "count", "ttl", "history"]) url.searchParams.delete(name);
+      return route.continue({ url: url.href });
+    });
+    await page.goto(`${ui}kv/old/`);
+    await page.getByText("1,201 keys, including subfolders.").waitFor();
+    await page.getByRole("row", { name: "flat/ 1.2 k" }).waitFor();
+    await page.getByRole("link", { name: "color" }).click();
+    await page.getByRole("button", { name: "Set TTL…" }).click();
+    await page.getByRole("textbox", { name: "TTL" }).fill("1h");
+    await page.keyboard.press("Enter");
+    await page.getByText("The key is stored without a TTL").waitFor();
+    assert.equal(await valueOf(api, "old/color"), "red");
+    assert.equal(await page.getByRole("region", { name: "History" }).count(), 0);
+    await page.getByRole("link", { name: "flat/" }).click();
+    await page.getByText("1,200 keys.", { exact: true }).waitFor();
+    assert.equal(await page.getByRole("button", { name: "Show more" }).count(), 0);
   }));

@@ -45,6 +45,7 @@ const PARTS = [
   "nodes/app-1/metadata",
   "routing-config/search",
   "config/create",
+  "config/kv-history/app",
   "intentions/create?source=web&destination=stock",
   "intentions/peer:west:default:report:default:default:api",
   "kv/create",

@@ -24,6 +24,12 @@ function OpenQuestionDialog() {
         }}
       >
         {question.text && <p>{question.text}</p>}
+        {question.option && (
+          <label class="check">
+            <input type="checkbox" onInput={(event) => question.option?.onInput(event.currentTarget.checked)} />
+            {question.option.label}
+          </label>
+        )}
         {question.typed !== undefined && (
           <TextField label={`Type ${question.typed} to confirm`} value={typed} onInput={setTyped} />
         )}

@@ -10,6 +10,8 @@ test("errors are classified by status and reason", () => {
     ["GET", 404, "", "not-found"],
     ["PUT", 400, "config.splits", "invalid"],
     ["PUT", 409, "txn.failed", "conflict"],
+    ["PUT", 409, "upgrade.not_ready", "invalid"],
+    ["PUT", 409, "kv.ttl.locked", "invalid"],
     ["PUT", 500, "raft.no_leader", "unavailable"],
     ["GET", 429, "http.limit", "unavailable"],
     ["PUT", 500, "intention.contended", "failed"],

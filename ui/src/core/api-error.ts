@@ -44,6 +44,15 @@ const TRY_LATER = new Set([
   "rpc.unanswered",
 ]);
 
+/** Reasons with status 409 that do not come from a concurrent write, so reading the record again would not help. */
+const NOT_A_RACE = new Set([
+  "upgrade.not_ready",
+  "kv.ttl.locked",
+  "kv.ttl.missing",
+  "history.secret",
+  "history.secondary",
+]);
+
 /** Builds the error for a response with status 400 or higher. */
 export function classifyError(method: string, status: number, reason: string, text: string): ApiError {
   const message = text.trim().slice(0, 4_000) || `The agent answered with status ${status}.`;
@@ -58,7 +67,7 @@ function kindOf(method: string, status: number, reason: string): ApiErrorKind {
   if (status === 429 || TRY_LATER.has(reason)) return "unavailable";
   if (status === 401 || status === 403) return "denied";
   if (status === 404) return "not-found";
-  if (status === 409) return "conflict";
+  if (status === 409 && !NOT_A_RACE.has(reason)) return "conflict";
   return status < 500 ? "invalid" : "failed";
 }
 

@@ -22,26 +22,33 @@ export interface ReplyInfo {
   hasLeader: boolean;
   /** Warnings about written settings that have no effect. */
   warnings: string;
+  /** The optional parameters that the agent honoured. Older agents ignore such parameters without an error. */
+  applied: readonly string[];
+  /** Token for the next page of a list, or empty on the last page. */
+  nextToken: string;
 }
 
 export type ApiResult<T> = { ok: true; data: T; info: ReplyInfo } | { ok: false; error: ApiError };
 
 export interface RequestOptions {
-  /** Request body. A string is sent unchanged, and any other value is encoded as JSON. */
+  /** Request body. Strings and bytes are sent unchanged, and any other value is encoded as JSON. */
   body?: unknown;
   timeoutMillis?: number;
   signal?: AbortSignal;
   /** Token to use instead of this tab's token. */
   token?: string;
   /**
-   * Expected modify index for check-and-set. If the record has a different index, the request fails with
-   * `conflict`.
+   * Expected modify index or content hash for check-and-set. If the record has a different one, the request fails
+   * with `conflict`.
    */
-  cas?: number;
+  cas?: number | string;
 }
 
-/** Endpoints whose responses have separate name and namespace fields, which `withKeys` combines. */
-const CONSUL_FORMS = /^\/v1\/(internal\/ui|health|config|connect\/intentions)\b/;
+/**
+ * Endpoints whose responses have separate name and namespace fields, which `withKeys` combines. The operations
+ * of an undo are excluded, because they are sent back unchanged.
+ */
+const CONSUL_FORMS = /^\/v1\/(internal\/ui|health|config(?!\/\?undo=)|connect\/intentions)\b/;
 
 const READ_MILLIS = 30_000;
 /** Timeout for writes. It is longer than for reads because a write may wait for a leader election. */
@@ -50,6 +57,25 @@ const WRITE_MILLIS = 60_000;
 /** Sends a GET request, as in `await read<CatalogNode[]>("/v1/catalog/nodes")`. */
 export function read<T>(path: string, options: RequestOptions = {}): Promise<ApiResult<T>> {
   return request("GET", path, { timeoutMillis: READ_MILLIS, ...options });
+}
+
+/** The API's maximum page size. */
+const PAGE_ROWS_MAX = 10_000;
+
+/**
+ * Reads the first `rows` rows of a list, page by page. `info.nextToken` is set if more rows exist. A server that
+ * ignores paging returns the whole list as its only page.
+ */
+export async function readPages<Row>(path: string, rows: number): Promise<ApiResult<Row[]>> {
+  let data: Row[] = [];
+  for (let nextToken = ""; ;) {
+    const size = Math.min(rows - data.length, PAGE_ROWS_MAX);
+    const page = await read<Row[]>(withQuery(path, { per_page: size, next_token: nextToken }));
+    if (!page.ok) return page;
+    data = data.concat(page.data);
+    nextToken = page.info.nextToken;
+    if (nextToken === "" || data.length >= rows) return { ...page, data };
+  }
 }
 
 /**
@@ -77,7 +103,7 @@ async function request<T>(method: string, path: string, options: RequestOptions)
     response = await fetch(target, {
       method,
       headers: requestHeaders(options.token),
-      body: bodyText(options.body),
+      body: encodeBody(options.body),
       signal: options.signal ? AbortSignal.any([timeout, options.signal]) : timeout,
       cache: "no-store",
       redirect: "error",
@@ -108,7 +134,8 @@ export function requestHeaders(secret = token.value): Record<string, string> {
   return secret === "" ? {} : { "X-Consul-Token": secret };
 }
 
-function bodyText(body: unknown): string | undefined {
+function encodeBody(body: unknown): BodyInit | undefined {
+  if (body instanceof Uint8Array) return body as Uint8Array<ArrayBuffer>;
   return body === undefined || typeof body === "string" ? body : JSON.stringify(body);
 }
 
@@ -126,5 +153,7 @@ function replyInfo(headers: Headers): ReplyInfo {
     hiddenRows,
     hasLeader: headers.get("X-Consul-KnownLeader") !== "false",
     warnings: headers.get("X-Weft-Warnings") ?? "",
+    applied: headers.get("X-Weft-Applied")?.split(/,\s*/) ?? [],
+    nextToken: headers.get("X-Weft-NextToken") ?? "",
   };
 }

@@ -21,7 +21,8 @@ const isAboutOne = computed(() =>
 const OF_ALL = /^\/v1\/(catalog\/services|connect\/intentions)$/;
 const LIST =
   /^\/v1\/(internal\/ui\/(services|nodes|node\/.*|catalog-overview|traffic|refusals|proxies|calls|changes)|config\/[^/]*|canaries|agent\/connect\/edges)$/;
-const NAMED = /^\/v1\/(?:health\/[^/]+|config\/[^/]+|agent\/service\/maintenance|agent\/explain\/health)\/([^/]+)$/;
+const NAMED =
+  /^\/v1\/(?:health\/[^/]+|config\/[^/]+|agent\/service(?:\/maintenance|\/update)?|agent\/explain\/health)\/([^/]+)$/;
 
 /** Returns the namespace of a key. A prefix that is not a known namespace is treated as part of a name in `default`. */
 export function namespaceOf(key: string): string {

@@ -14,6 +14,8 @@ export interface UserQuestion {
   isDangerous?: boolean;
   /** Text that the user must type to enable the confirm button. */
   typed?: string;
+  /** A checkbox, which is initially cleared. */
+  option?: { label: string; onInput: (isChecked: boolean) => void };
 }
 
 interface OpenQuestion extends UserQuestion {

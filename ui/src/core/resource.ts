@@ -9,7 +9,7 @@ import { signal, type Signal } from "@preact/signals";
 import { useEffect, useRef } from "preact/hooks";
 
 import { inNamespace } from "./namespace";
-import { read, type ReplyInfo } from "./api";
+import { read, readPages, type ReplyInfo } from "./api";
 import type { ApiError } from "./api-error";
 import { lastDataAt, subscribe, type LiveTopic } from "./live";
 import { token } from "./session";
@@ -37,6 +37,8 @@ interface ResourceOptions {
   atMostEveryMillis?: number;
   /** Keeps showing the data of the previous path until the new path has loaded. */
   keepsPrevious?: boolean;
+  /** Reads a list in pages, up to this number of rows. `info.nextToken` is set if more rows exist. */
+  rows?: number;
 }
 
 /** Maximum number of unused resources to keep cached, so that navigating back shows data immediately. */
@@ -52,7 +54,10 @@ class CachedResource {
   private timer: ReturnType<typeof setTimeout> | undefined;
   private readAt = -Infinity;
 
-  constructor(private readonly path: string) {}
+  constructor(
+    private readonly path: string,
+    private readonly rows?: number,
+  ) {}
 
   /** Subscribes to the topics until the returned function is called. */
   use(topics: readonly LiveTopic[], everyMillis: number): () => void {
@@ -86,16 +91,20 @@ class CachedResource {
     else this.timer ??= setTimeout(this.reload, wait);
   }
 
+  private read(path: string) {
+    return this.rows === undefined ? read<unknown>(path) : readPages<unknown>(path, this.rows);
+  }
+
   private async readAll(): Promise<void> {
     this.isReading = true;
     while (this.isOutdated) {
       this.isOutdated = false;
       this.readAt = performance.now();
       const secret = token.value;
-      let result = await read<unknown>(this.path);
+      let result = await this.read(this.path);
       // If there is no leader, fall back to a stale read.
       if (!result.ok && result.error.reason === "raft.no_leader") {
-        const stale = await read<unknown>(`${this.path}${this.path.includes("?") ? "&" : "?"}stale`);
+        const stale = await this.read(`${this.path}${this.path.includes("?") ? "&" : "?"}stale`);
         if (stale.ok) result = { ...stale, info: { ...stale.info, hasLeader: false } };
       }
       if (secret !== token.value) {
@@ -139,13 +148,14 @@ token.subscribe((secret) => {
   for (const resource of resources.values()) resource.reset();
 });
 
-function resourceOf(path: string): CachedResource {
-  const known = resources.get(path);
+function resourceOf(path: string, rows: number | undefined): CachedResource {
+  const key = `${path} ${rows ?? ""}`;
+  const known = resources.get(key);
   if (known) return known;
   const idle = [...resources].filter(([, resource]) => resource.users === 0);
   for (const [old] of idle.slice(0, Math.max(0, idle.length - IDLE_MAX))) resources.delete(old);
-  const resource = new CachedResource(path);
-  resources.set(path, resource);
+  const resource = new CachedResource(path, rows);
+  resources.set(key, resource);
   return resource;
 }
 
@@ -158,7 +168,7 @@ export function useResource<T>(
   topics: readonly LiveTopic[] = [],
   options: ResourceOptions = {},
 ): Resource<T> {
-  const resource = path === undefined ? nothing : resourceOf(inNamespace(path));
+  const resource = path === undefined ? nothing : resourceOf(inNamespace(path), options.rows);
   const every = options.atMostEveryMillis ?? 0;
   useEffect(() => (resource === nothing ? undefined : resource.use(topics, every)), [resource, topics.join(), every]);
   const state = resource.state.value as ResourceState<T>;
@@ -166,4 +176,13 @@ export function useResource<T>(
   if (state.data !== undefined) previous.current = state;
   const isKept = options.keepsPrevious && state.data === undefined && !state.error;
   return { ...(isKept ? { ...previous.current, isLoading: true } : state), reload: resource.reload };
+}
+
+/** Reloads a resource periodically while `isOn` is set. Use it for data whose changes no topic announces. */
+export function usePolling({ reload }: Resource<unknown>, isOn: boolean, everyMillis = 3_000): void {
+  useEffect(() => {
+    if (!isOn) return;
+    const timer = setInterval(() => document.hidden || reload(), everyMillis);
+    return () => clearInterval(timer);
+  }, [reload, isOn, everyMillis]);
 }

@@ -98,11 +98,14 @@ export function SearchBox() {
   );
 }
 
+/** Maximum number of keys among the results. */
+const KEYS_MAX = 4;
+
 function useResults(text: string, isOpen: boolean): SearchResult[] {
   const services = useResource<Record<string, unknown>>(isOpen ? "/v1/catalog/services" : undefined, ["services"]);
   const nodes = useResource<{ Node: string }[]>(isOpen ? "/v1/catalog/nodes" : undefined, ["nodes"]);
   const keys = useResource<string[]>(
-    isOpen && text.length > 1 ? url`/v1/kv/${slashed(text)}?keys&separator=/` : undefined,
+    isOpen && text.length > 1 ? url`/v1/kv/${slashed(text)}?keys&separator=/&per_page=${KEYS_MAX}` : undefined,
   );
   if (text === "") return [];
   const found = [
@@ -116,6 +119,8 @@ function useResults(text: string, isOpen: boolean): SearchResult[] {
   const byName = found
     .filter((result) => rank(result) >= 0)
     .sort((a, b) => rank(a) - rank(b) || a.name.length - b.name.length);
-  const ofKeys = (keys.data ?? []).slice(0, 4).map((name) => ({ kind: "key", name, href: link`kv/${slashed(name)}` }));
+  const ofKeys = (keys.data ?? [])
+    .slice(0, KEYS_MAX)
+    .map((name) => ({ kind: "key", name, href: link`kv/${slashed(name)}` }));
   return [...byName.slice(0, RESULTS_MAX - ofKeys.length), ...ofKeys];
 }

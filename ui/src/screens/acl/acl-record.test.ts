@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { copyOf, grantsText, KINDS, recordPath, rulesProblem, titleOf, withGrant } from "./acl-record";
+import { copyOf, grantsText, KINDS, recordPath, rulesProblem, rulesWarnings, titleOf, withGrant } from "./acl-record";
 
 test("grants are added by name, and duplicates or blank names are ignored", () => {
   let role = withGrant({ Policies: [{ ID: "p", Name: "deploy" }] }, "Policies", " deploy ");
@@ -52,4 +52,9 @@ test("line and column are parsed from a rule error", () => {
     text: 'Invalid service policy: "reed" is not an access level here',
   });
   assert.equal(rulesProblem("No cluster leader"), undefined);
+});
+
+test("warnings of a policy are split at their prefix, not at each comma", () => {
+  assert.deepEqual(rulesWarnings("Rules: a; to match, write b, Rules: c"), ["a; to match, write b", "c"]);
+  assert.deepEqual(rulesWarnings(""), []);
 });

@@ -198,3 +198,8 @@ export function rulesProblem(message: string): RulesProblem | undefined {
 /** Returns whether the record is a built-in policy, whose rules cannot be changed. */
 export const isBuiltIn = (record: AclRecord) =>
   record.Rules !== undefined && (record.ID ?? "").startsWith("00000000-0000-0000-0000-0000000000");
+
+/** Splits the warnings header of a policy. The browser joins its values with commas, which warnings also contain. */
+export function rulesWarnings(header: string): string[] {
+  return header.split(/(?:^|, )Rules: /).filter(Boolean);
+}

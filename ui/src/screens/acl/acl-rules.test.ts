@@ -74,3 +74,22 @@ test("permissions are summarized for the services and nodes that exist", () => {
   for (const text of ["service", 'service "web" {', "}}", '{"a":', "{ {"])
     assert.deepEqual(allowedHere(mergeRules([text]), { services: [], nodes: [] }), {}, text);
 });
+
+test("a denying glob always wins, and a granting glob adds access unless the name is denied", () => {
+  const rules = mergeRules([
+    SHOP,
+    'service_glob "W*" { policy = "deny" } service_glob "*ments" { policy = "write" } service_glob "a*" { policy = "write" }',
+    'node_glob "*1" { policy = "read" } key_glob "app/*/Secret/**" { policy = "deny" }',
+  ]);
+  assert.deepEqual(
+    ["web", "payments", "api", "stock"].map((name) => accessTo(rules, "service", name)),
+    ["deny", "deny", "write", "read"],
+  );
+  assert.deepEqual(allowedHere(rules, here), {
+    Services: "reads 3 of 5, not web and payments; writes api",
+    Intentions: "reads 3 of 5, not web and payments",
+    Nodes: "reads 1 of 2",
+    Keys: "writes app/…; not app/license and app/*/Secret/**",
+    Cluster: "reads operator, mesh and peering",
+  });
+});

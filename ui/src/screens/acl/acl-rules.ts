@@ -3,9 +3,11 @@
  *
  * The summary is for display only, because the agent authorizes each request. It uses the agent's precedence: an
  * exact name wins over prefixes, the longest prefix wins, and the strongest access wins if several policies have a
- * rule for the same name.
+ * rule for the same name. A matching glob rule that denies always wins, and other glob rules add access unless the
+ * name is denied.
  */
 import { names } from "../../core/format";
+import { matchesGlob } from "./glob-pattern";
 
 /** A parsed block: a list of names, each with a string value or a nested block. */
 type RuleBlock = [name: string, value: string | RuleBlock][];
@@ -61,13 +63,17 @@ function rulesOfDefault(block: RuleBlock): RuleBlock {
 const STRENGTH = ["", "read", "list", "write", "deny"];
 const stronger = (a = "", b = "") => (STRENGTH.indexOf(a) > STRENGTH.indexOf(b) ? a : b);
 
+/** Returns the access to a service's intentions. `given` is the `intentions` setting of the service rule. */
+const intentionAccess = (service = "", given = "") => given || (/read|write/.test(service) ? "read" : "deny");
+
 /** Returns whether the names of this resource are case-sensitive. */
-const isExact = (resource: string) => resource === "key" || resource === "event";
+const isExact = (resource: string) => ["key", "key_glob", "event"].includes(resource);
 const CLUSTER = ["operator", "keyring", "mesh", "peering"];
 const LABELLED = ["key", "session", "agent", "event", "query"];
 
-/** Access levels by resource and then by name. A prefix ends with `*`. */
-export type MergedRules = ReadonlyMap<string, ReadonlyMap<string, string>>;
+/** Access levels by resource and then by name. A prefix ends with `*`. Patterns are under resources such as `key_glob`. */
+export type MergedRules = ReadonlyMap<string, AccessByLabel>;
+type AccessByLabel = ReadonlyMap<string, string>;
 
 /** Merges the rules of several policies. If the default policy is `allow`, names without a rule get write access. */
 export function mergeRules(texts: readonly string[], isAllowedByDefault = false): MergedRules {
@@ -97,13 +103,14 @@ export function mergeRules(texts: readonly string[], isAllowedByDefault = false)
         const label = (isExact(resource) ? name : name.toLowerCase()) + (kind.length > resource.length ? "*" : "");
         add(resource, label, setting("policy"));
         if (resource === "service") add("given intention", label, setting("intentions"));
+        if (resource === "service_glob")
+          add("intention_glob", label, intentionAccess(setting("policy"), setting("intentions")));
       }
     }
   }
   // Each service rule implies a rule for the intentions of that service.
   for (const [label, access] of merged.get("service") ?? []) {
-    const given = merged.get("given intention")?.get(label) ?? "";
-    add("intention", label, given !== "" ? given : /read|write/.test(access) ? "read" : "deny");
+    add("intention", label, intentionAccess(access, merged.get("given intention")?.get(label)));
   }
   for (const resource of ["mesh", "peering"]) {
     const operator = merged.get("operator")?.get("*");
@@ -122,6 +129,8 @@ export function accessTo(rules: MergedRules, resource: string, name = ""): strin
   let access = found?.get(wanted);
   for (let length = wanted.length; access === undefined && length >= 0; length--)
     access = found?.get(`${wanted.slice(0, length)}*`);
+  for (const [pattern, granted] of rules.get(`${resource}_glob`) ?? [])
+    if (matchesGlob(pattern, wanted, resource === "key" ? "/" : ".")) access = stronger(access, granted);
   return access ?? "";
 }
 
@@ -145,7 +154,7 @@ export function allowedHere(rules: MergedRules, here: NamesHere): Record<string,
     Services: countText(rules, "service", here.services),
     Intentions: countText(rules, "intention", here.services),
     Nodes: countText(rules, "node", here.nodes),
-    Keys: labelText(rules.get("key")),
+    Keys: labelText(rules.get("key"), "", rules.get("key_glob")),
     Sessions: labelText(rules.get("session"), "those of "),
     "Agent API": labelText(rules.get("agent"), "that of "),
     Events: labelText(rules.get("event")),
@@ -174,19 +183,21 @@ function countText(rules: MergedRules, resource: string, all: readonly string[])
     written.length > 0 && `writes ${names(written)}`,
   ];
   // True if the rules only grant access to names that do not exist yet.
-  const isWaiting =
-    read.length === 0 && [...(rules.get(resource)?.values() ?? [])].some((access) => /read|write/.test(access));
+  const levels = [resource, `${resource}_glob`].flatMap((kind) => [...(rules.get(kind)?.values() ?? [])]);
+  const isWaiting = read.length === 0 && levels.some((access) => /read|write/.test(access));
   return isWaiting ? `none of the ${all.length} here` : parts.filter(Boolean).join("; ");
 }
 
 /** Summarizes rules by their labels, such as `writes app/…; reads all others; not app/license`. */
-function labelText(rules: ReadonlyMap<string, string> | undefined, before = ""): string {
-  const labels = (wanted: string) => {
-    const found = [...(rules ?? [])].filter(([, access]) => access === wanted).map(([label]) => label);
-    return found.map((label) =>
-      label === "*" ? (rules?.size === 1 ? "all" : "all others") : before + label.replace(/\*$/, "…"),
-    );
-  };
+function labelText(rules: AccessByLabel = new Map(), before = "", globs: AccessByLabel = new Map()): string {
+  const having = (wanted: string, all: AccessByLabel) =>
+    [...all].filter(([, access]) => access === wanted).map(([label]) => label);
+  const labels = (wanted: string) => [
+    ...having(wanted, rules).map((label) =>
+      label === "*" ? (rules.size + globs.size === 1 ? "all" : "all others") : before + label.replace(/\*$/, "…"),
+    ),
+    ...having(wanted, globs),
+  ];
   const parts = ["write", "list", "read"].flatMap((access) =>
     labels(access).length > 0 ? [`${access}s ${names(labels(access), 6)}`] : [],
   );

@@ -15,6 +15,7 @@ import { useMissingRight } from "../../core/rights";
 import { address, link, navigate } from "../../core/router";
 import { useWrite } from "../../core/use-write";
 import { useOwnToken } from "../../shell/token-name";
+import { ProblemList } from "../config/plan-view";
 import { LostRace } from "../kv/lost-race";
 import { useUnsavedEditor } from "../kv/unsaved-editor";
 import {
@@ -24,6 +25,7 @@ import {
   KINDS,
   recordPath,
   rulesProblem,
+  rulesWarnings,
   titleOf,
   withGrant,
   type AclRecord,
@@ -46,6 +48,7 @@ export function RecordPage({ kind, id }: { kind: RecordKind; id: string }) {
   const method = address.value.query.get("method");
   const blank: AclRecord = method ? { AuthMethod: method } : {};
   const record = source ? found.data && (isNew ? copyOf(found.data) : found.data) : blank;
+  const warnings = kind.part === "policies" && !isNew ? rulesWarnings(found.info?.warnings ?? "") : [];
   return (
     <Page
       title={isNew ? `New ${kind.noun}` : record ? titleOf(record) : kind.title}
@@ -66,7 +69,9 @@ export function RecordPage({ kind, id }: { kind: RecordKind; id: string }) {
         of={{ ...found, error, data: record }}
         empty={{ title: `There is no such ${kind.noun}`, text: "Perhaps it was deleted, or has expired." }}
       >
-        {(record) => <RecordEditor kind={kind} record={record} isNew={isNew} reload={found.reload} />}
+        {(record) => (
+          <RecordEditor kind={kind} record={record} isNew={isNew} warnings={warnings} reload={found.reload} />
+        )}
       </LoadedData>
     </Page>
   );
@@ -98,10 +103,12 @@ interface RecordEditorProps {
   kind: RecordKind;
   record: AclRecord;
   isNew: boolean;
+  /** The agent's warnings about the stored record. */
+  warnings: readonly string[];
   reload: () => void;
 }
 
-function RecordEditor({ kind, record: loaded, isNew, reload }: RecordEditorProps) {
+function RecordEditor({ kind, record: loaded, isNew, warnings, reload }: RecordEditorProps) {
   const [changes, setChanges] = useState<RecordChanges>({});
   const [base, setBase] = useState(loaded.ModifyIndex);
   const [saved, setSaved] = useState<AclRecord>();
@@ -143,6 +150,7 @@ function RecordEditor({ kind, record: loaded, isNew, reload }: RecordEditorProps
     if (!isNew) {
       setSaved(result.data);
       setChanges({});
+      reload();
       return;
     }
     const accessor = idOf(result.data);
@@ -213,6 +221,11 @@ function RecordEditor({ kind, record: loaded, isNew, reload }: RecordEditorProps
         )}
       </div>
       <div>
+        {warnings.length > 0 && (
+          <Section title="Warnings about the saved rules">
+            <ProblemList problems={warnings} />
+          </Section>
+        )}
         {kind.part === "policies" && <AllowedHere rules={[shown.Rules ?? ""]} />}
         {kind.part === "tokens" && !isNew && <TokenFacts record={record} />}
         {!isNew && kind.uses && <RecordUse kind={kind} id={id} dependents={dependents} />}

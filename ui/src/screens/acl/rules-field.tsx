@@ -1,5 +1,6 @@
 import { useRef } from "preact/hooks";
 
+import { CodeBlock } from "../../components/code";
 import { JsonEditor } from "../../components/json-editor";
 import type { RulesProblem } from "./acl-record";
 
@@ -10,6 +11,12 @@ interface RulesFieldProps {
   /** The error that the agent reported for the rules. */
   problem: RulesProblem | undefined;
 }
+
+const EXAMPLES = `service "web" { policy = "write" }
+key_prefix "apps/" { policy = "read" }
+key_glob "apps/*/secrets/**" { policy = "deny" }
+node_glob "*.db.example.com" { policy = "read" }
+service_glob "*-admin" { policy = "deny" }`;
 
 /** Editor for the rules of a policy, with a link to the line of the first error. */
 export function RulesField({ text, onInput, isReadOnly, problem }: RulesFieldProps) {
@@ -38,6 +45,17 @@ export function RulesField({ text, onInput, isReadOnly, problem }: RulesFieldPro
           </button>
           , column {problem.column}: {problem.text}
         </p>
+      )}
+      {!isReadOnly && (
+        <details class="acl-help">
+          <summary>Names, prefixes and patterns</summary>
+          <CodeBlock label="Examples" text={EXAMPLES} />
+          <p class="soft">
+            Only <code>key_glob</code>, <code>node_glob</code> and <code>service_glob</code> take patterns.{" "}
+            <code>*</code> matches within one segment, and a final <code>**</code> matches the rest. A matching pattern
+            that denies always wins.
+          </p>
+        </details>
       )}
     </div>
   );

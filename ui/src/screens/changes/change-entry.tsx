@@ -4,6 +4,7 @@ import { Difference, prettyJson } from "../../components/code";
 import { clock, sentence } from "../../core/format";
 import { link } from "../../core/router";
 import { isOfCanary } from "../../data/changes";
+import { authorOf } from "../../data/history";
 import type { CatalogChange } from "../../data/observations";
 import { entryOf, entryTitle, ownFields } from "./records";
 
@@ -11,11 +12,11 @@ interface ChangeEntryProps {
   change: CatalogChange;
   isOpen: boolean;
   onToggle: () => void;
-  onRestore: () => void;
+  onUndo: () => void;
 }
 
 /** Shows the time, summary and author of a change. When expanded, it also shows a diff of the record. */
-export function ChangeEntry({ change, isOpen, onToggle, onRestore }: ChangeEntryProps) {
+export function ChangeEntry({ change, isOpen, onToggle, onUndo }: ChangeEntryProps) {
   const item = useRef<HTMLLIElement>(null);
   useLayoutEffect(() => {
     // Scroll to an entry that was opened through the URL, because it may be far down the list.
@@ -29,7 +30,7 @@ export function ChangeEntry({ change, isOpen, onToggle, onRestore }: ChangeEntry
         <span class="what">{sentence(change.Summary)}</span>
         <span class="soft">{authorOf(change)}</span>
       </button>
-      {isOpen && <ChangeDetails change={change} onRestore={onRestore} />}
+      {isOpen && <ChangeDetails change={change} onUndo={onUndo} />}
     </li>
   );
 }
@@ -49,10 +50,7 @@ const KNOTS: Readonly<Record<string, string>> = {
 const isCritical = ({ Kind, Before, After }: CatalogChange) =>
   Kind === "check" && Before !== null && (After as { Status?: string } | null)?.Status === "critical";
 
-/** Returns the token's description, or else a prefix of its accessor id. */
-const authorOf = ({ Who, AccessorID }: CatalogChange) => Who || (AccessorID && `token ${AccessorID.slice(0, 8)}`);
-
-function ChangeDetails({ change, onRestore }: { change: CatalogChange; onRestore: () => void }) {
+function ChangeDetails({ change, onUndo }: { change: CatalogChange; onUndo: () => void }) {
   const [before, after] = [prettyJson(ownFields(change.Before)), prettyJson(ownFields(change.After))];
   // Canary entries hold internal state that only the servers write, so they have no diff and cannot be restored.
   const isEditable = !isOfCanary(change);
@@ -61,8 +59,8 @@ function ChangeDetails({ change, onRestore }: { change: CatalogChange; onRestore
       {isEditable && before + after !== "" && <Difference before={before} after={after} />}
       <p class="buttons">
         {isEditable && entryOf(change) && (
-          <button type="button" class="button" onClick={onRestore}>
-            {before === "" ? "Undo…" : "Restore the previous version…"}
+          <button type="button" class="button" onClick={onUndo}>
+            Undo…
           </button>
         )}
         <ChangedRecord change={change} />

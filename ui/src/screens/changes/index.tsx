@@ -13,7 +13,7 @@ import type { ScreenDefinition } from "../screen";
 import { OnlyButton } from "../refusals/only-button";
 import { ChangeEntry } from "./change-entry";
 import { changeKeys, entryOf } from "./records";
-import { RestoreDialog } from "./restore-dialog";
+import { UndoDialog } from "./undo-dialog";
 import "./changes.css";
 
 const KINDS: Readonly<Record<string, string>> = {
@@ -86,7 +86,7 @@ function endText(rows: number, knownAfter: number, isFiltered: boolean): string 
 /** Shows changes grouped by day, newest first. New changes are held back while the list is hovered or focused. */
 function Timeline({ changes: latest }: { changes: readonly CatalogChange[] }) {
   const [index, setIndex] = useParameter("index");
-  const [restored, setRestored] = useState<CatalogChange>();
+  const [undone, setUndone] = useState<CatalogChange>();
   const [held, setHeld] = useState<readonly CatalogChange[]>();
   const changes = held ?? latest;
   const waiting = held ? latest.findIndex((change) => change.Index <= (held[0]?.Index ?? 0)) : 0;
@@ -105,7 +105,7 @@ function Timeline({ changes: latest }: { changes: readonly CatalogChange[] }) {
     if (!list.contains(focused as Element | null) && (event.type === "pointerleave" || !list.matches(":hover")))
       setHeld(undefined);
   };
-  const entry = restored && entryOf(restored);
+  const entry = undone && entryOf(undone);
   return (
     <>
       {index !== "" && !keys.includes(index) && (
@@ -129,7 +129,7 @@ function Timeline({ changes: latest }: { changes: readonly CatalogChange[] }) {
                     change={change}
                     isOpen={key === index}
                     onToggle={() => setIndex(key === index ? "" : key)}
-                    onRestore={() => setRestored(change)}
+                    onUndo={() => setUndone(change)}
                   />
                 ))}
             </ol>
@@ -137,7 +137,7 @@ function Timeline({ changes: latest }: { changes: readonly CatalogChange[] }) {
         ))}
       </div>
       {filtered.length === 0 && <p class="soft">None of the latest {changes.length} matches the filter.</p>}
-      {restored && entry && <RestoreDialog change={restored} entry={entry} onClose={() => setRestored(undefined)} />}
+      {undone && entry && <UndoDialog change={undone} entry={entry} onClose={() => setUndone(undefined)} />}
     </>
   );
 }

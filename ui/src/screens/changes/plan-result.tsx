@@ -1,3 +1,7 @@
+import { useEffect, useState } from "preact/hooks";
+
+import { ErrorMessage } from "../../components/loaded-data";
+import type { ApiResult } from "../../core/api";
 import { count, names, percent, rate } from "../../core/format";
 
 interface PlannedRoute {
@@ -25,8 +29,37 @@ export interface ConfigPlan {
 
 const WORDS: Readonly<Record<string, string>> = { allow: "allowed", deny: "refused" };
 
+/** Performs a dry run once, when the component mounts. Returns `undefined` until the result arrives. */
+export function useDryRun(
+  send: (signal: AbortSignal) => Promise<ApiResult<ConfigPlan>>,
+): ApiResult<ConfigPlan> | undefined {
+  const [plan, setPlan] = useState<ApiResult<ConfigPlan>>();
+  useEffect(() => {
+    const controller = new AbortController();
+    void send(controller.signal).then((result) => !controller.signal.aborted && setPlan(result));
+    return () => controller.abort();
+  }, []);
+  return plan;
+}
+
+/** Shows the result of a dry run below a heading. */
+export function PlanPreview({ plan }: { plan: ApiResult<ConfigPlan> | undefined }) {
+  return (
+    <>
+      <h3>What would change</h3>
+      {plan === undefined ? (
+        <p class="soft">Checking…</p>
+      ) : plan.ok ? (
+        <PlanResult plan={plan.data} />
+      ) : (
+        <ErrorMessage error={plan.error} />
+      )}
+    </>
+  );
+}
+
 /** Shows the effects of a planned write as a list of sentences. */
-export function PlanResult({ plan: { Warnings, Routes, Decisions } }: { plan: ConfigPlan }) {
+function PlanResult({ plan: { Warnings, Routes, Decisions } }: { plan: ConfigPlan }) {
   if (Warnings.length + Routes.length + Decisions.length === 0)
     return <p class="soft">No routes or intention decisions would change.</p>;
   return (

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import test from "node:test";
 
 import type { CatalogChange } from "../../data/observations";
-import { changeKeys, entryOf, ownFields, writeRight } from "./records";
+import { changeKeys, entryOf, ownFields } from "./records";
 
 test("server-generated fields are removed at any depth", () => {
   const entry = {
@@ -24,13 +24,6 @@ test("entry name is parsed correctly when it contains slashes", () => {
   const change = (Kind: string, Name: string) => ({ Kind, Name }) as CatalogChange;
   assert.deepEqual(entryOf(change("config-entry", "service-router/a/b")), { kind: "service-router", name: "a/b" });
   assert.equal(entryOf(change("service", "web")), undefined);
-});
-
-test("required write permission depends on the entry kind", () => {
-  assert.deepEqual(
-    ["service-intentions", "service-router", "proxy-defaults"].map((kind) => writeRight({ kind, name: "db" }).right),
-    ["intention:write", "service:write", "mesh:write"],
-  );
 });
 
 test("changes with the same index get distinct keys", () => {

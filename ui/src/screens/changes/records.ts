@@ -1,8 +1,8 @@
 /** Helpers for comparing changed records as JSON and for restoring config entries. */
-import type { MissingRight } from "../../core/api-error";
 import type { CatalogChange } from "../../data/observations";
+import type { EntryName } from "../config/config-entry";
 
-export type JsonRecord = Readonly<Record<string, unknown>>;
+type JsonRecord = Readonly<Record<string, unknown>>;
 
 /** Fields that the servers generate. They are not part of an entry's content. */
 const MADE_BY_SERVERS = new Set(["CreateIndex", "ModifyIndex", "Hash", "Precedence"]);
@@ -20,11 +20,6 @@ export function ownFields(record: unknown): JsonRecord | undefined {
   return clean(record) as JsonRecord;
 }
 
-export interface EntryName {
-  kind: string;
-  name: string;
-}
-
 /** Returns the display title of an entry. The name is omitted if it equals the kind, as for `mesh`. */
 export const entryTitle = ({ kind, name }: EntryName) => (kind === name ? kind : `${kind} ${name}`);
 
@@ -32,12 +27,6 @@ export const entryTitle = ({ kind, name }: EntryName) => (kind === name ? kind :
 export function entryOf(change: CatalogChange): EntryName | undefined {
   const [kind = "", ...name] = change.Name.split("/");
   return change.Kind === "config-entry" ? { kind, name: name.join("/") } : undefined;
-}
-
-/** Returns the permission required to write an entry. */
-export function writeRight({ kind, name }: EntryName): MissingRight {
-  if (kind === "service-intentions") return { right: "intention:write", name };
-  return kind.startsWith("service-") ? { right: "service:write", name } : { right: "mesh:write", name: "" };
 }
 
 /**

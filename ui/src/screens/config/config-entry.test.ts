@@ -1,7 +1,16 @@
 import assert from "node:assert/strict";
 import test from "node:test";
 
-import { addressProblem, entrySummary, entryText, isPartOf, problemsByEntry, type ConfigEntry } from "./config-entry";
+import {
+  addressProblem,
+  entrySummary,
+  entryText,
+  exampleText,
+  isPartOf,
+  problemsByEntry,
+  writeRight,
+  type ConfigEntry,
+} from "./config-entry";
 
 const entry = (Kind: string, Name: string, fields: object = {}): ConfigEntry => ({ Kind, Name, ...fields });
 
@@ -56,4 +65,27 @@ test("summary shows the main settings of an entry", () => {
   assert.equal(summary({ Routes: [{ Match: { HTTP: { PathPrefix: "/a" } } }, {}] }), "/a, others");
   assert.equal(summary({ Redirect: { Service: "db2" } }), "redirects to db2");
   assert.equal(summary({}), "");
+});
+
+test("required write permission depends on the entry kind", () => {
+  assert.deepEqual(
+    ["service-intentions", "service-router", "proxy-defaults", "kv-history"].map((kind) =>
+      writeRight({ kind, name: "db" }),
+    ),
+    [
+      { right: "intention:write", name: "db" },
+      { right: "service:write", name: "db" },
+      { right: "mesh:write", name: "" },
+      { right: "operator:write", name: "" },
+    ],
+  );
+});
+
+test("kv-history entry is summarized by its prefix, and a new one can start with a given prefix", () => {
+  const summary = (fields: object) => entrySummary(entry("kv-history", "app", fields));
+  assert.equal(summary({ Prefix: "app/", MaxVersions: 5 }), "5 versions of app/…");
+  assert.equal(summary({ Prefix: "app/tmp/", MaxVersions: 5, Disabled: true }), "no history of app/tmp/…");
+  assert.equal(summary({}), "history of all keys");
+  assert.match(exampleText("kv-history", "shop", "shop/"), /"Prefix": "shop\/"/);
+  assert.doesNotMatch(exampleText("service-defaults", "shop", "shop/"), /Prefix/);
 });

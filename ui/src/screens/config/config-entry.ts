@@ -1,4 +1,6 @@
 /** Config entries: their kinds, JSON text, summaries and warnings. */
+import type { MissingRight } from "../../core/api-error";
+import { count } from "../../core/format";
 import { namespaceOf } from "../../core/namespace";
 import { DEFAULT_NAMESPACE, keyIn, nameMembers, withoutKeys } from "../../core/service-name";
 
@@ -15,7 +17,7 @@ export interface EntryKind {
   /** Description of what this kind configures. Absent for kinds that have no description in the UI. */
   does?: string;
   /** ACL resource whose `write` permission is required to change entries of this kind. */
-  resource: "service" | "intention" | "mesh";
+  resource: "service" | "intention" | "mesh" | "operator";
   /** The required name, for kinds that have a single entry. */
   fixedName?: string;
   /** Initial fields of a new entry. */
@@ -68,7 +70,23 @@ export const ENTRY_KINDS: Readonly<Record<string, EntryKind>> = {
   "inline-certificate": other,
   "file-system-certificate": other,
   "acme-certificate": other,
+  "kv-history": {
+    does: "Earlier versions of the keys below a prefix",
+    resource: "operator",
+    example: { Prefix: "app/", MaxVersions: 10, MaxAge: "720h" },
+  },
 };
+
+export interface EntryName {
+  kind: string;
+  name: string;
+}
+
+/** Returns the permission required to write an entry. */
+export function writeRight({ kind, name }: EntryName): MissingRight {
+  const { resource } = ENTRY_KINDS[kind] ?? other;
+  return { right: `${resource}:write`, name: resource === "service" || resource === "intention" ? name : "" };
+}
 
 /** Returns the entry without the fields that the servers compute. */
 export function withoutComputed(entry: ConfigEntry): ConfigEntry {
@@ -88,9 +106,11 @@ export function entryText(entry: ConfigEntry): string {
   return JSON.stringify(withoutKeys(withoutComputed(entry)), null, 2);
 }
 
-export function exampleText(kind: string, name: string): string {
+/** Returns the initial text of a new entry. `prefix` replaces the example prefix of a `kv-history` entry. */
+export function exampleText(kind: string, name: string, prefix = ""): string {
   const named = namespaceOf(name) === DEFAULT_NAMESPACE ? { Name: name } : withoutKeys(nameMembers(name));
-  return JSON.stringify({ Kind: kind, ...named, ...ENTRY_KINDS[kind]?.example }, null, 2);
+  const given = kind === "kv-history" && prefix !== "" && { Prefix: prefix };
+  return JSON.stringify({ Kind: kind, ...named, ...ENTRY_KINDS[kind]?.example, ...given }, null, 2);
 }
 
 /** Fields used by `entrySummary`. The agent has already validated them. */
@@ -104,11 +124,15 @@ interface SummarizedFields {
     | readonly { Match?: { HTTP?: { PathExact?: string; PathPrefix?: string; PathRegex?: string } | null } | null }[]
     | null;
   Sources?: readonly { Name: string }[] | null;
+  Prefix?: string;
+  MaxVersions?: number;
+  Disabled?: boolean;
 }
 
 /** Returns a short summary of an entry, such as `80 % v1, 20 % v2`. */
 export function entrySummary(entry: ConfigEntry): string {
   const { Protocol, Config, Splits, Subsets, Redirect, Routes, Sources } = entry as SummarizedFields;
+  if (entry.Kind === "kv-history") return historySummary(entry as SummarizedFields);
   if (Splits)
     return Splits.map((split) => `${split.Weight ?? 0} % ${split.ServiceSubset ?? split.Service ?? entry.Name}`).join(
       ", ",
@@ -121,6 +145,11 @@ export function entrySummary(entry: ConfigEntry): string {
     ).join(", ");
   if (Sources) return `callers ${Sources.map((source) => source.Name).join(", ")}`;
   return Protocol ?? Config?.protocol ?? "";
+}
+
+function historySummary({ Prefix = "", MaxVersions, Disabled }: SummarizedFields): string {
+  const kept = Disabled ? "no history" : MaxVersions ? count(MaxVersions, "version") : "history";
+  return `${kept} of ${Prefix === "" ? "all keys" : `${Prefix}…`}`;
 }
 
 /**

@@ -10,9 +10,9 @@ import { url } from "../../core/paths";
 import { notify } from "../../core/questions";
 import { useResource } from "../../core/resource";
 import { useMissingRight } from "../../core/rights";
-import { link, useUnsavedText } from "../../core/router";
+import { link, useParameter, useUnsavedText } from "../../core/router";
 import { settledText } from "../../data/settled-write";
-import { addressProblem, ENTRY_KINDS, entryText, exampleText, isPartOf, type ConfigEntry } from "./config-entry";
+import { addressProblem, entryText, exampleText, isPartOf, writeRight, type ConfigEntry } from "./config-entry";
 import { usePlan } from "./config-plan";
 import { DeleteDialog } from "./delete-dialog";
 import { PlanView } from "./plan-view";
@@ -85,16 +85,15 @@ function OpenEditor({ kind, name, entry, current, draft, setDraft, reload }: Ope
   const write = useEntryWrite();
   const leave = useDeparture();
   const [isDeleting, setDeleting] = useState(false);
-  const text = draft?.text ?? (current.text || exampleText(kind, name));
+  const [prefix] = useParameter("prefix");
+  const text = draft?.text ?? (current.text || exampleText(kind, name, prefix));
   const begun = draft?.begun ?? current;
   const isChanged = draft !== undefined && !draft.isSaved && text !== begun.text && text !== current.text;
   const isOvertaken = isChanged && !write.isBusy && begun.index !== current.index;
   useUnsavedText(isChanged);
 
-  const missing = useMissingRight(
-    `${ENTRY_KINDS[kind]?.resource ?? "mesh"}:write`,
-    ENTRY_KINDS[kind]?.resource === "mesh" ? "" : name,
-  );
+  const needed = writeRight({ kind, name });
+  const missing = useMissingRight(needed.right, needed.name);
   const problem = addressProblem(text, kind, name);
   const isValid = problem === undefined && jsonProblem(text) === undefined;
   const planned = usePlan("PUT", isValid && !missing ? "/v1/config" : undefined, current.index, text);

@@ -8,6 +8,7 @@ import type { ChangeReport } from "../../data/observations";
 import type { ScreenDefinition, ScreenProps } from "../screen";
 import { ENTRY_KINDS } from "./config-entry";
 import { EntryEditor } from "./entry-editor";
+import { EntryHistory } from "./entry-history";
 import { EntryListScreen } from "./entry-list";
 import { NewEntryScreen } from "./new-entry";
 import { RoutingScreen } from "./routing";
@@ -35,6 +36,7 @@ function EntryScreen({ parameters: { kind = "", name = "" } }: ScreenProps) {
   return (
     <Page title={`${kind} ${name}`} parent={{ title: "Config entries", href: link`config` }} facts={facts}>
       <EntryEditor key={`${kind}/${name}`} kind={kind} name={name} />
+      <EntryHistory key={`history ${kind}/${name}`} kind={kind} name={name} />
     </Page>
   );
 }

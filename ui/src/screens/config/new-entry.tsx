@@ -13,6 +13,7 @@ export function NewEntryScreen() {
   const services = useResource<Record<string, unknown>>("/v1/catalog/services", ["services"]);
   const { does, fixedName } = ENTRY_KINDS[kind] ?? {};
   const name = fixedName ?? typed.trim();
+  const isOfKeys = kind === "kv-history";
   return (
     <Page title="New config entry" parent={{ title: "Config entries", href: link`config` }}>
       <form
@@ -34,8 +35,12 @@ export function NewEntryScreen() {
             value={typed}
             onInput={setTyped}
             isRequired
-            options={Object.keys(services.data ?? {})}
-            hint="Most kinds have the name of the service that they configure."
+            options={isOfKeys ? [] : Object.keys(services.data ?? {})}
+            hint={
+              isOfKeys
+                ? "Any name. The prefix is a field of the entry."
+                : "Most kinds have the name of the service that they configure."
+            }
           />
         )}
         <p class="buttons">

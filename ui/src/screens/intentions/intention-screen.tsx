@@ -1,3 +1,4 @@
+import { Fragment } from "preact";
 import { useState } from "preact/hooks";
 
 import { prettyJson } from "../../components/code";
@@ -37,6 +38,7 @@ import {
   type IntentionSource,
   type RequestPermission,
 } from "./intention";
+import { IntentionHistory } from "./intention-history";
 import { NameField } from "./name-field";
 import { RequestRules } from "./request-rules";
 import { useSeenCalls } from "./suggestions";
@@ -67,7 +69,10 @@ export function IntentionScreen({ parameters: { id = "" } }: ScreenProps) {
   return (
     <Page title={names ? `${names.source} → ${names.destination}` : "Intention"} parent={PARENT}>
       {names ? (
-        <IntentionEditor key={id} names={names} />
+        <Fragment key={id}>
+          <IntentionEditor names={names} />
+          <IntentionHistory names={names} />
+        </Fragment>
       ) : (
         <LoadedData of={intentions}>
           {() => (

@@ -26,12 +26,12 @@ function KeyScreen() {
       }
     >
       <div class={isOpen ? "kv-parts kv-open" : "kv-parts"}>
-        <FolderList folder={folder} chosen={key} />
+        <FolderList key={folder} folder={folder} chosen={key} />
         <div class="kv-panel">
           {isNew ? (
             <NewKey key={folder} folder={folder} />
           ) : key === undefined ? (
-            <FolderPanel folder={folder} />
+            <FolderPanel key={folder} folder={folder} />
           ) : (
             <KeyPanel key={key} name={key} />
           )}

@@ -1,7 +1,17 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { countFolders, decodeName, encodeName, entriesOf, folderOf, nameText, placeOf, shellWord } from "./key-name";
+import {
+  countFolders,
+  decodeName,
+  encodeName,
+  entriesOf,
+  folderOf,
+  historyEntryFor,
+  nameText,
+  placeOf,
+  shellWord,
+} from "./key-name";
 
 const NAMES: [name: string, encoded: string][] = [
   ["app/shop/banner", "app/shop/banner"],
@@ -78,4 +88,10 @@ test("folders are listed first, with their key counts", () => {
 test("names with special characters are quoted for the shell", () => {
   assert.equal(shellWord("app/shop/"), "app/shop/");
   assert.equal(shellWord("it's a"), "'it'\\''s a'");
+});
+
+test("suggested history entry covers the key's folder, or only the key's name at the root", () => {
+  assert.deepEqual(historyEntryFor("App/shop 1/color"), { name: "app-shop-1", prefix: "App/shop 1/" });
+  assert.deepEqual(historyEntryFor("color"), { name: "color", prefix: "color" });
+  assert.deepEqual(historyEntryFor("ü/x"), { name: "keys", prefix: "ü/" });
 });

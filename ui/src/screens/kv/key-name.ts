@@ -100,6 +100,19 @@ export function countFolders(folder: string, names: readonly string[]): Map<stri
   return counts;
 }
 
+/** Suggests a `kv-history` entry for a key. The entry covers the key's folder, but never the whole store. */
+export function historyEntryFor(key: string): { name: string; prefix: string } {
+  const prefix = nameText(folderOf(key) || key);
+  return {
+    name:
+      prefix
+        .toLowerCase()
+        .match(/[a-z\d]+/g)
+        ?.join("-") ?? "keys",
+    prefix,
+  };
+}
+
 /** Quotes a name, if necessary, so that it is a single shell word. */
 export function shellWord(name: string): string {
   return /^[\w@%+=:,./-]+$/.test(name) ? name : `'${name.replaceAll("'", "'\\''")}'`;

@@ -1,20 +1,23 @@
-import { useEffect, useMemo, useState } from "preact/hooks";
+import { useMemo, useRef, useState } from "preact/hooks";
 
 import { CommandBlock } from "../../components/code";
 import { ErrorMessage, LoadedData, MissingRightNote } from "../../components/loaded-data";
-import { requestHeaders } from "../../core/api";
 import { bytes } from "../../core/format";
 import { url, withQuery } from "../../core/paths";
 import { ask, notify } from "../../core/questions";
-import { useResource } from "../../core/resource";
+import { usePolling, useResource } from "../../core/resource";
 import { useMissingRight } from "../../core/rights";
 import { link } from "../../core/router";
 import { useWrite } from "../../core/use-write";
 import type { LockSession } from "../sessions/lock-session";
+import { useExactFlags } from "./exact-flags";
 import { MissingKey } from "./folder";
+import { KeyHistorySection, useKeyHistory } from "./key-history";
 import { encodeName, folderOf, nameText, shellWord } from "./key-name";
-import { decodeValue, flagsOf, hexDump, isJsonValue, type KeyRecord } from "./key-value";
+import { notifyWrite, TtlDialog, TtlFact } from "./key-ttl";
+import { decodeValue, hexDump, isJsonValue, type KeyHistory, type KeyRecord } from "./key-value";
 import { LostRace } from "./lost-race";
+import { notifyDeletion, purgeChoice } from "./purge";
 import { useUnsavedEditor } from "./unsaved-editor";
 import { mayWrite, useJsonChoice, ValueField } from "./value-field";
 
@@ -27,30 +30,54 @@ interface KeyDraft {
   isSaved?: boolean;
 }
 
-/** Shows the value and lock of a key, with actions to save, delete and download it. */
+/** Shows the value, lock, TTL and history of a key, with actions to change and download it. */
 export function KeyPanel({ name }: { name: string }) {
   const found = useResource<KeyRecord[]>(url`/v1/kv/${encodeName(name)}`, ["kv"]);
   const [draft, setDraft] = useState<KeyDraft>();
   const record = found.data?.[0];
-  if (found.error?.kind === "not-found" && !draft) return <MissingKey name={name} />;
-  // Keep the editor and its unsaved text open even if the key has been deleted.
-  const shown = record ?? (found.error?.kind === "not-found" ? null : undefined);
+  const history = useKeyHistory(name, record?.ModifyIndex ?? 0);
+  // A renewal wakes no watcher.
+  usePolling(found, record?.TTL !== undefined);
+  const reload = () => {
+    found.reload();
+    history.reload();
+  };
+  const isMissing = found.error?.kind === "not-found";
+  const shown = record ?? (isMissing ? null : undefined);
   return (
-    <LoadedData of={{ ...found, data: shown }}>
-      {(record) => <KeyEditor name={name} record={record} draft={draft} setDraft={setDraft} reload={found.reload} />}
-    </LoadedData>
+    <>
+      {/* Keep the editor and its unsaved text open even if the key has been deleted. */}
+      {isMissing && (!draft || (draft.isSaved && draft.base)) ? (
+        <MissingKey name={name} />
+      ) : (
+        <LoadedData of={{ ...found, data: shown }}>
+          {(record) => (
+            <KeyEditor
+              name={name}
+              record={record}
+              history={history.data}
+              draft={draft}
+              setDraft={setDraft}
+              reload={reload}
+            />
+          )}
+        </LoadedData>
+      )}
+      {shown !== undefined && <KeyHistorySection name={name} history={history} reload={reload} />}
+    </>
   );
 }
 
 interface KeyEditorProps {
   name: string;
   record: KeyRecord | null;
+  history: KeyHistory | undefined;
   draft: KeyDraft | undefined;
   setDraft: (draft: KeyDraft | undefined) => void;
   reload: () => void;
 }
 
-function KeyEditor({ name, record, draft, setDraft, reload }: KeyEditorProps) {
+function KeyEditor({ name, record, history, draft, setDraft, reload }: KeyEditorProps) {
   const path = url`/v1/kv/${encodeName(name)}`;
   const title = nameText(name);
   const value = useMemo(() => decodeValue(record?.Value ?? null), [record?.Value]);
@@ -59,6 +86,10 @@ function KeyEditor({ name, record, draft, setDraft, reload }: KeyEditorProps) {
   const flags = useExactFlags(path, record);
   const write = useWrite<boolean>();
   const missing = useMissingRight("key:write", title);
+  const [isSettingTtl, setSettingTtl] = useState(false);
+  // A write without a TTL removes it. Remember the TTL, because the key may expire while it is being edited.
+  const ttl = useRef<string | undefined>(undefined);
+  if (record) ttl.current = record.TTL;
 
   const isBehind = draft !== undefined && draft.base?.ModifyIndex !== record?.ModifyIndex;
   const current = draft?.isSaved && isBehind ? undefined : draft;
@@ -69,33 +100,46 @@ function KeyEditor({ name, record, draft, setDraft, reload }: KeyEditorProps) {
   const save = async () => {
     if (text === undefined || !(await mayWrite(text, isJson))) return;
     const body = text.replaceAll("\n", value.lineEnd);
-    const result = await write.run("PUT", withQuery(path, { flags }), { body, cas: record?.ModifyIndex ?? 0 });
+    const result = await write.run("PUT", withQuery(path, { flags, ttl: ttl.current }), {
+      body,
+      cas: record?.ModifyIndex ?? 0,
+    });
     if (result.ok) {
       setDraft({ text, base: record, isSaved: true });
-      notify(`Saved ${title}`);
+      notifyWrite(`Saved ${title}`, ttl.current, result.info);
     }
     reload();
   };
+  const renew = async () => {
+    if ((await write.run("PUT", `${path}?renew`)).ok) notify(`Renewed the TTL of ${title}`);
+    reload();
+  };
   const remove = async () => {
+    const isKept = Boolean(history?.Policy);
     const lock = record?.Session ? " A program holds a lock on it, which ends with the key." : "";
-    if (
-      !(await ask({
-        title: `Delete ${title}?`,
-        text: `It cannot be restored.${lock}`,
-        yes: "Delete",
-        isDangerous: true,
-      }))
-    )
-      return;
-    const result = await write.run("DELETE", path, { cas: record?.ModifyIndex ?? 0 });
+    const purge = purgeChoice("Also purge its history");
+    const isYes = await ask({
+      title: `Delete ${title}?`,
+      text: `${isKept ? "It can be restored from its history." : history ? "It cannot be restored." : "It can be restored only if it has a history."}${lock}`,
+      yes: "Delete",
+      isDangerous: true,
+      ...((isKept || (history?.Versions.length ?? 0) > 1) && { option: purge }),
+    });
+    if (!isYes) return;
+    const result = await write.run("DELETE", purge.isChecked ? `${path}?purge` : path, {
+      cas: record?.ModifyIndex ?? 0,
+    });
     if (!result.ok) {
       if (result.error.kind === "conflict")
         notify(`${title} was changed in the meantime, so it was not deleted.`, true);
       reload();
       return;
     }
-    notify(`Deleted ${title}`);
-    leave(link`kv/${encodeName(folderOf(name))}`);
+    notifyDeletion(title, purge, result.info);
+    setDraft(undefined);
+    // Stay on the page of a key that can be restored, because the folder does not list deleted keys.
+    if (isKept && !purge.isChecked) reload();
+    else leave(link`kv/${encodeName(folderOf(name))}`);
   };
   const download = () => {
     const href = URL.createObjectURL(new Blob([value.bytes]));
@@ -123,6 +167,7 @@ function KeyEditor({ name, record, draft, setDraft, reload }: KeyEditorProps) {
               flags <b>{flags}</b>
             </li>
           )}
+          {record.TTL && record.ExpiresAt && <TtlFact ttl={record.TTL} expiresAt={record.ExpiresAt} />}
           <LockFact id={record.Session} />
         </ul>
       )}
@@ -168,6 +213,17 @@ function KeyEditor({ name, record, draft, setDraft, reload }: KeyEditorProps) {
                     Delete
                   </button>
                 )}
+                {record?.TTL && (
+                  <button type="button" class="plain" disabled={write.isBusy} onClick={() => void renew()}>
+                    Renew TTL
+                  </button>
+                )}
+                {/* A locked key cannot have a TTL. */}
+                {record && !record.Session && (
+                  <button type="button" class="plain" disabled={isChanged} onClick={() => setSettingTtl(true)}>
+                    {record.TTL ? "Change TTL…" : "Set TTL…"}
+                  </button>
+                )}
               </>
             )}
             {record && (
@@ -178,28 +234,11 @@ function KeyEditor({ name, record, draft, setDraft, reload }: KeyEditorProps) {
           </p>
         </>
       )}
+      {isSettingTtl && record && flags !== undefined && (
+        <TtlDialog name={name} record={record} flags={flags} reload={reload} onClose={() => setSettingTtl(false)} />
+      )}
     </>
   );
-}
-
-/** Returns the flags of a record as an exact decimal string, or `undefined` while they are loading. */
-function useExactFlags(path: string, record: KeyRecord | null): string | undefined {
-  const [exact, setExact] = useState<{ index: number; flags: string }>();
-  const index = record?.ModifyIndex ?? 0;
-  const isExact = Number.isSafeInteger(record?.Flags ?? 0);
-  useEffect(() => {
-    if (isExact) return;
-    const controller = new AbortController();
-    void fetch(path, { headers: requestHeaders(), signal: controller.signal, cache: "no-store" })
-      .then((response) => response.text())
-      .then(
-        (answer) => setExact({ index, flags: flagsOf(answer) }),
-        () => undefined,
-      );
-    return () => controller.abort();
-  }, [path, index, isExact]);
-  if (isExact) return String(record?.Flags ?? 0);
-  return exact?.index === index ? exact.flags : undefined;
 }
 
 /** Shows the session that holds the lock on a key. */

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { decodeValue, flagsOf, hexDump, isJsonValue } from "./key-value";
+import { decodeValue, flagsOf, hexDump, isJsonValue, shortDuration, versionText } from "./key-value";
 
 const textOf = (value: string | Buffer) => decodeValue(Buffer.from(value).toString("base64")).text;
 
@@ -34,4 +34,26 @@ test("hex dump has 16 bytes per row", () => {
   assert.equal(first, `0000  00 41${" ff".repeat(14)}  ·A${"·".repeat(14)}`);
   assert.match(second ?? "", /^0010 {2}ff {47}·$/);
   assert.equal(rest.length, 0);
+});
+
+test("text of a version shows attributes that the value alone would hide", () => {
+  const text = (value: string, fields: object = {}) =>
+    versionText({ ModifyIndex: 1, Deleted: false, Flags: 0, Value: btoa(value) || null, ...fields });
+  assert.equal(text("red"), "red");
+  assert.equal(text("red", { Flags: 7, TTL: "1h0m0s" }), "(TTL 1h, flags 7)\nred");
+  assert.equal(text("a\r\nb"), "(CRLF line endings)\na\nb");
+  assert.equal(text(""), "(empty)\n");
+  assert.equal(text("", { Deleted: true }), "");
+  assert.match(text("\xff"), /^\(binary, size 1\)\n0000 {2}ff/);
+});
+
+test("durations lose only their trailing zero units", () => {
+  assert.deepEqual(["720h0m0s", "1h30m0s", "10m0s", "30s", "1m10s", "1h0m5s"].map(shortDuration), [
+    "720h",
+    "1h30m",
+    "10m",
+    "30s",
+    "1m10s",
+    "1h0m5s",
+  ]);
 });

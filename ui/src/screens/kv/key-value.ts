@@ -1,4 +1,5 @@
 /** Decodes KV values either as text that can be edited without loss or as raw bytes. */
+import type { RecordHistory, RecordVersion } from "../../data/history";
 
 /** An element of the response of `GET /v1/kv/KEY`. */
 export interface KeyRecord {
@@ -10,8 +11,19 @@ export interface KeyRecord {
   LockIndex: number;
   /** Id of the session that holds the lock. */
   Session?: string;
+  /** Time to live, such as `30s`. Absent if the key does not expire. */
+  TTL?: string;
+  ExpiresAt?: string;
   CreateIndex: number;
   ModifyIndex: number;
+}
+
+export type KeyVersion = RecordVersion & Pick<KeyRecord, "Value" | "Flags" | "TTL">;
+
+/** Response of `GET /v1/kv/KEY?history`. */
+export interface KeyHistory extends RecordHistory<KeyVersion> {
+  /** The `kv-history` entry that applies to the key, or `null` if history is off. */
+  Policy: { Name: string; Prefix: string; MaxVersions: number; MaxAge?: string } | null;
 }
 
 export interface KeyValue {
@@ -69,3 +81,19 @@ export function hexDump(bytes: Uint8Array, bytesMax = 4_096): string {
   }
   return rows.join("\n");
 }
+
+/** Formats a version for a diff. Attributes come first, so that a version with the same value also shows a change. */
+export function versionText({ Deleted, Value, Flags, TTL }: KeyVersion): string {
+  if (Deleted) return "";
+  const { bytes, text, lineEnd } = decodeValue(Value);
+  const attributes = [
+    TTL && `TTL ${shortDuration(TTL)}`,
+    Flags !== 0 && `flags ${Number.isSafeInteger(Flags) ? Flags : Flags.toPrecision(15)}`,
+    bytes.length === 0 && "empty",
+    text === undefined ? `binary, size ${bytes.length}` : lineEnd === "\r\n" && "CRLF line endings",
+  ].filter(Boolean);
+  return (attributes.length > 0 ? `(${attributes.join(", ")})\n` : "") + (text ?? hexDump(bytes));
+}
+
+/** Removes the trailing zero units from a duration of the API, so that `720h0m0s` becomes `720h`. */
+export const shortDuration = (text: string) => text.replace(/(?<=[hm])(0m)?0s$/, "");

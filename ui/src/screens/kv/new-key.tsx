@@ -2,12 +2,12 @@ import { useState } from "preact/hooks";
 
 import { TextField } from "../../components/field";
 import { ErrorMessage, MissingRightNote } from "../../components/loaded-data";
-import { url } from "../../core/paths";
-import { notify } from "../../core/questions";
+import { url, withQuery } from "../../core/paths";
 import { useMissingRight } from "../../core/rights";
 import { link } from "../../core/router";
 import { useWrite } from "../../core/use-write";
 import { encodeName, nameText } from "./key-name";
+import { notifyWrite, TTL_HINT } from "./key-ttl";
 import { useUnsavedEditor } from "./unsaved-editor";
 import { mayWrite, useJsonChoice, ValueField } from "./value-field";
 
@@ -15,6 +15,7 @@ import { mayWrite, useJsonChoice, ValueField } from "./value-field";
 export function NewKey({ folder }: { folder: string }) {
   const [label, setLabel] = useState("");
   const [text, setText] = useState("");
+  const [typedTtl, setTypedTtl] = useState("");
   const [isJson, setJson] = useJsonChoice(/^\s*[[{]/.test(text));
   const write = useWrite<boolean>();
   const leave = useUnsavedEditor(label + text !== "");
@@ -23,9 +24,10 @@ export function NewKey({ folder }: { folder: string }) {
   const problem = nameProblem(label);
   const save = async () => {
     if (!(await mayWrite(text, isJson))) return;
-    const result = await write.run("PUT", url`/v1/kv/${encodeName(name)}`, { body: text, cas: 0 });
+    const ttl = typedTtl.trim();
+    const result = await write.run("PUT", withQuery(url`/v1/kv/${encodeName(name)}`, { ttl }), { body: text, cas: 0 });
     if (!result.ok) return;
-    notify(`Saved ${nameText(name)}`);
+    notifyWrite(`Saved ${nameText(name)}`, ttl, result.info);
     leave(link`kv/${encodeName(name, "/edit")}`);
   };
   return (
@@ -45,6 +47,7 @@ export function NewKey({ folder }: { folder: string }) {
         hint="A slash makes a folder, as in limits/cart"
       />
       <ValueField text={text} onInput={setText} isJson={isJson} onJson={setJson} />
+      <TextField label="TTL" value={typedTtl} onInput={setTypedTtl} placeholder="none" hint={TTL_HINT} />
       {write.error?.kind === "conflict" ? (
         <p role="alert">
           There is already a key <a href={link`kv/${encodeName(name, "/edit")}`}>{nameText(name)}</a>. Nothing was

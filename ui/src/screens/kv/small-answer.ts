@@ -1,6 +1,7 @@
 import { useEffect, useState } from "preact/hooks";
 
 import { requestHeaders } from "../../core/api";
+import { inDatacenter } from "../../core/datacenter";
 
 /** Maximum response length. Reading is aborted for longer responses. */
 const CHARS_MAX = 4_000_000;
@@ -42,7 +43,7 @@ export function useSmallAnswer<T>(path: string | undefined, version: number): Sm
 
 async function readSmall<T>(path: string, signal: AbortSignal): Promise<T | undefined> {
   try {
-    const response = await fetch(path, { headers: requestHeaders(), signal, cache: "no-store" });
+    const response = await fetch(inDatacenter(path), { headers: requestHeaders(), signal, cache: "no-store" });
     // The KV API returns 404 if there are no keys.
     if (response.status === 404) return [] as T;
     if (!response.ok || !response.body) return undefined;

@@ -1,9 +1,8 @@
 import type { ComponentChildren } from "preact";
 
-import { ValueList } from "../../components/code";
 import { DataTable } from "../../components/data-table";
 import { EmptyMessage, LoadedData } from "../../components/loaded-data";
-import { Page, Section } from "../../components/page";
+import { Page } from "../../components/page";
 import { StatusMark } from "../../components/status";
 import { Tabs } from "../../components/tabs";
 import { explain, explainCall } from "../../components/why-panel";
@@ -14,6 +13,7 @@ import type { ScreenProps } from "../screen";
 import { useCheckHistory } from "./check-history";
 import { CheckList } from "./check-list";
 import { isInService, withPort, type InstanceRow, type ProxyUpstream } from "./health";
+import { InstanceMetadata } from "./instance-metadata";
 import { ProxyState } from "./instance-table";
 import { maintenanceOf, MaintenanceButton } from "./maintenance";
 import { useInstances } from "./use-instances";
@@ -120,7 +120,11 @@ function InstanceParts({ name, row, tab }: { name: string; row: InstanceRow; tab
       : []),
     { path: "addresses", title: "Addresses", count: addresses.length, content: <AddressTable addresses={addresses} /> },
     // Both `tags-and-meta` and `metadata` select this tab.
-    { path: tab === "tags-and-meta" ? tab : "metadata", title: "Tags and metadata", content: <Metadata row={row} /> },
+    {
+      path: tab === "tags-and-meta" ? tab : "metadata",
+      title: "Tags and metadata",
+      content: <InstanceMetadata row={row} />,
+    },
   ];
   const shown = tabs.find(({ path }) => path === tab) ?? tabs[0];
   return (
@@ -284,22 +288,5 @@ function AddressTable({ addresses }: { addresses: readonly NamedAddress[] }) {
         { id: "address", title: "Address", cell: ({ address }) => address },
       ]}
     />
-  );
-}
-
-function Metadata({ row: { service } }: { row: InstanceRow }) {
-  const { Tags, Meta, Weights } = service;
-  return (
-    <>
-      <Section title="Tags">{Tags.length > 0 ? <p>{Tags.join(", ")}</p> : <p class="soft">No tags.</p>}</Section>
-      <Section title="Metadata">
-        {Object.keys(Meta).length > 0 ? <ValueList values={Meta} /> : <p class="soft">No metadata.</p>}
-      </Section>
-      {Weights && (
-        <Section title="Weight in DNS">
-          <ValueList values={{ "While passing": Weights.Passing, "With warnings": Weights.Warning }} />
-        </Section>
-      )}
-    </>
   );
 }

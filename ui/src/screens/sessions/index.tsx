@@ -27,7 +27,7 @@ interface SessionRow {
 
 function SessionsScreen({ parameters: { id = "" } }: ScreenProps) {
   const sessions = useResource<LockSession[]>("/v1/session/list", ["sessions"], { atMostEveryMillis: 1_000 });
-  const { at } = useResource("/v1/kv/?keys&separator=/", ["kv"], { atMostEveryMillis: 5_000 });
+  const { at } = useResource("/v1/kv/?keys&separator=/&per_page=1", ["kv"], { atMostEveryMillis: 5_000 });
   const records = useSmallAnswer<{ Key: string; Session?: string }[]>(
     sessions.data?.length ? "/v1/kv/?recurse" : undefined,
     at + sessions.at,
