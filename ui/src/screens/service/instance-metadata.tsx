@@ -37,7 +37,7 @@ export function InstanceMetadata({ row }: { row: InstanceRow }) {
       {!row.pod && (isHere ? <LocalActions row={row} local={local} /> : <RemoteActions row={row} />)}
       <Section title="Tags">{Tags.length > 0 ? <p>{Tags.join(", ")}</p> : <p class="soft">No tags.</p>}</Section>
       {tagChecks.length > 0 && (
-        <Section title="Tags that follow a check">
+        <Section title="Tags that follow a check" class="service-tag-checks">
           <LoadedData of={local}>
             {() => (
               <ValueList
@@ -68,7 +68,7 @@ function TagCheckState({ check: { Status, Type, Interval, Output } }: { check: T
       <StatusMark status={isPresent ? "passing" : "unknown"}>
         {isPresent ? "present" : "absent"}: the {Type} check, every {Interval}, {state}
       </StatusMark>
-      <p class="soft service-output">{Output}</p>
+      <p class="soft">{Output}</p>
     </>
   );
 }
