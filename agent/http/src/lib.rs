@@ -54,6 +54,7 @@ mod migration;
 mod overload;
 mod request;
 mod route;
+mod route_permissions;
 mod routed_handler;
 mod router;
 mod table;

@@ -7,6 +7,16 @@ use http::Method;
 use weft_catalog::acl::{AclAccess, AclResource};
 
 use super::route::{ApiRoute, RequiredPermission};
+use super::route_permissions::{
+    ACL_READ, ACL_WRITE, AGENT_READ, AGENT_WRITE, CALL_READ, CANARY_CHANGE, CANARY_START,
+    CATALOG_WRITE, CHANGES_SEEN, CONFIG_SEEN, CONFIG_TXN, CONFIG_WRITE, GATEWAY_INTENTIONS_SEEN,
+    INSTANCE_READ, INSTANCES_SEEN, INTENTION_WRITE, INTENTIONS_SEEN, JOIN_TOKEN_CREATE,
+    KEYRING_READ, KEYRING_WRITE, KEYS_SEEN, LOCK_READ, LOGIN, MEMBERSHIP_WRITE, MESH_READ,
+    NAMESPACE_WRITE, NAMESPACES_SEEN, NODES_SEEN, OPERATOR_READ, OPERATOR_WRITE, PEERING_READ,
+    PEERING_WRITE, QUERIES_SEEN, QUERY_CREATE, QUERY_WRITE, REQUESTS_RECORDED, SERVICE_READ,
+    SERVICE_REGISTER, SERVICE_WRITE, SERVICES_SEEN, SESSION_WRITE, SESSIONS_SEEN, STATUS,
+    TOKENS_READ, TXN,
+};
 use super::routed_handler::{RouteHandler, RoutedHandler, route};
 use crate::endpoints::agent::{
     agent_check, agent_service, explain, heartbeat, host, monitor, self_check, service_update,
@@ -45,194 +55,9 @@ const DELETE: &Method = &Method::DELETE;
 
 /// Documentation link for endpoints that only Consul's UI uses, which have no documentation page of their own.
 const INTERNAL: &str = "api-docs";
-const INTENTIONS_SEEN: RequiredPermission =
-    RequiredPermission::Rows(&[(AclResource::Intention, AclAccess::Read)]);
-const GATEWAY_INTENTIONS_SEEN: RequiredPermission = RequiredPermission::Named(&[
-    (AclResource::Service, AclAccess::Read),
-    (AclResource::Intention, AclAccess::Read),
-]);
-const INTENTION_WRITE: RequiredPermission = RequiredPermission::Named(&[
-    (AclResource::Intention, AclAccess::Write),
-    (AclResource::Service, AclAccess::Read),
-    (AclResource::Node, AclAccess::Read),
-]);
 
-const NODES_SEEN: RequiredPermission =
-    RequiredPermission::Rows(&[(AclResource::Node, AclAccess::Read)]);
-const SERVICES_SEEN: RequiredPermission =
-    RequiredPermission::Rows(&[(AclResource::Service, AclAccess::Read)]);
-const INSTANCES_SEEN: RequiredPermission = RequiredPermission::Rows(&[
-    (AclResource::Service, AclAccess::Read),
-    (AclResource::Node, AclAccess::Read),
-]);
-const CHANGES_SEEN: RequiredPermission = RequiredPermission::Rows(&[
-    (AclResource::Service, AclAccess::Read),
-    (AclResource::Node, AclAccess::Read),
-    (AclResource::Intention, AclAccess::Read),
-    (AclResource::Mesh, AclAccess::Read),
-    (AclResource::Acl, AclAccess::Read),
-    (AclResource::Operator, AclAccess::Read),
-]);
-/// Permissions for reading recorded requests. Write access is required because request paths may contain secrets.
-const REQUESTS_RECORDED: RequiredPermission = RequiredPermission::Named(&[
-    (AclResource::Service, AclAccess::Write),
-    (AclResource::Operator, AclAccess::Write),
-    (AclResource::Service, AclAccess::Read),
-    (AclResource::Node, AclAccess::Read),
-]);
-const SESSIONS_SEEN: RequiredPermission =
-    RequiredPermission::Rows(&[(AclResource::Session, AclAccess::Read)]);
-const QUERY_WRITE: RequiredPermission =
-    RequiredPermission::Named(&[(AclResource::Query, AclAccess::Write)]);
-const QUERIES_SEEN: RequiredPermission = RequiredPermission::Rows(&[
-    (AclResource::Query, AclAccess::Read),
-    (AclResource::Acl, AclAccess::Write),
-    (AclResource::Service, AclAccess::Read),
-    (AclResource::Node, AclAccess::Read),
-]);
-const TOKENS_READ: RequiredPermission = RequiredPermission::Named(&[
-    (AclResource::Acl, AclAccess::Read),
-    (AclResource::Acl, AclAccess::Write),
-]);
-const QUERY_CREATE: RequiredPermission = RequiredPermission::Named(&[
-    (AclResource::Query, AclAccess::Write),
-    (AclResource::Acl, AclAccess::Write),
-]);
 /// The `import` parameter, which preserves the id that a record has in another cluster.
 const IMPORT: &[&str] = &["import"];
-const SESSION_WRITE: RequiredPermission =
-    RequiredPermission::Named(&[(AclResource::Session, AclAccess::Write)]);
-const CATALOG_WRITE: RequiredPermission = RequiredPermission::Named(&[
-    (AclResource::Mesh, AclAccess::Write),
-    (AclResource::Node, AclAccess::Write),
-    (AclResource::Service, AclAccess::Write),
-]);
-/// Permissions for registering a service. Permissions other than `service:write` are needed only for mesh gateways, for
-/// checks that belong to another service or the node, and for using the agent's own paths and ports.
-const SERVICE_REGISTER: RequiredPermission = RequiredPermission::Named(&[
-    (AclResource::Service, AclAccess::Write),
-    (AclResource::Node, AclAccess::Write),
-    (AclResource::Mesh, AclAccess::Write),
-    (AclResource::Agent, AclAccess::Write),
-]);
-const SERVICE_WRITE: RequiredPermission =
-    RequiredPermission::Named(&[(AclResource::Service, AclAccess::Write)]);
-const SERVICE_READ: RequiredPermission =
-    RequiredPermission::Named(&[(AclResource::Service, AclAccess::Read)]);
-/// Permissions for explaining a call between services. `key:read` applies to the KV keys of a Kubernetes cluster, if
-/// the destination runs in Kubernetes.
-const CALL_READ: RequiredPermission = RequiredPermission::Named(&[
-    (AclResource::Service, AclAccess::Read),
-    (AclResource::Node, AclAccess::Read),
-    (AclResource::Key, AclAccess::Read),
-]);
-const INSTANCE_READ: RequiredPermission = RequiredPermission::Named(&[
-    (AclResource::Service, AclAccess::Read),
-    (AclResource::Node, AclAccess::Read),
-]);
-const LOCK_READ: RequiredPermission = RequiredPermission::Named(&[
-    (AclResource::Key, AclAccess::Read),
-    (AclResource::Session, AclAccess::Read),
-    (AclResource::Node, AclAccess::Read),
-    (AclResource::Service, AclAccess::Read),
-]);
-const AGENT_READ: RequiredPermission =
-    RequiredPermission::ThisNode(AclResource::Agent, AclAccess::Read);
-const AGENT_WRITE: RequiredPermission =
-    RequiredPermission::ThisNode(AclResource::Agent, AclAccess::Write);
-const OPERATOR_READ: RequiredPermission =
-    RequiredPermission::Fixed(AclResource::Operator, AclAccess::Read);
-const OPERATOR_WRITE: RequiredPermission =
-    RequiredPermission::Fixed(AclResource::Operator, AclAccess::Write);
-const PEERING_READ: RequiredPermission =
-    RequiredPermission::Fixed(AclResource::Peering, AclAccess::Read);
-const PEERING_WRITE: RequiredPermission =
-    RequiredPermission::Fixed(AclResource::Peering, AclAccess::Write);
-/// Requires `mesh:read`. If the token has no `mesh` rule, its `operator` rule applies.
-const MESH_READ: RequiredPermission = RequiredPermission::Fixed(AclResource::Mesh, AclAccess::Read);
-const KEYRING_READ: RequiredPermission =
-    RequiredPermission::Fixed(AclResource::Keyring, AclAccess::Read);
-const KEYRING_WRITE: RequiredPermission =
-    RequiredPermission::Fixed(AclResource::Keyring, AclAccess::Write);
-const JOIN_TOKEN_CREATE: RequiredPermission = RequiredPermission::Named(&[
-    (AclResource::Operator, AclAccess::Write),
-    (AclResource::Node, AclAccess::Write),
-    (AclResource::Service, AclAccess::Write),
-    (AclResource::Mesh, AclAccess::Read),
-    (AclResource::Acl, AclAccess::Write),
-]);
-/// Permissions for changing cluster membership. Revoking a machine deletes tokens and revokes service certificates, so
-/// both `acl:write` and `operator:write` are required.
-const MEMBERSHIP_WRITE: RequiredPermission = RequiredPermission::Named(&[
-    (AclResource::Operator, AclAccess::Write),
-    (AclResource::Acl, AclAccess::Write),
-]);
-/// Permissions for reading keys. The history needs `key:write`, and shows the descriptions of tokens with `acl:read`.
-const KEYS_SEEN: RequiredPermission = RequiredPermission::Rows(&[
-    (AclResource::Key, AclAccess::Read),
-    (AclResource::Key, AclAccess::List),
-    (AclResource::Key, AclAccess::Write),
-    (AclResource::Acl, AclAccess::Read),
-]);
-const ACL_READ: RequiredPermission = RequiredPermission::Fixed(AclResource::Acl, AclAccess::Read);
-const ACL_WRITE: RequiredPermission = RequiredPermission::Fixed(AclResource::Acl, AclAccess::Write);
-const LOGIN: RequiredPermission =
-    RequiredPermission::Public("a login needs no ACL token, because it creates one");
-const STATUS: RequiredPermission = RequiredPermission::Public(
-    "the leader's address is no secret, and clients need it before they have a token",
-);
-const CONFIG_SEEN: RequiredPermission = RequiredPermission::Rows(&[
-    (AclResource::Service, AclAccess::Read),
-    (AclResource::Intention, AclAccess::Read),
-    (AclResource::Mesh, AclAccess::Read),
-    (AclResource::Operator, AclAccess::Read),
-    (AclResource::Acl, AclAccess::Read),
-]);
-const CONFIG_WRITE: RequiredPermission = RequiredPermission::Named(&[
-    (AclResource::Service, AclAccess::Write),
-    (AclResource::Service, AclAccess::Read),
-    (AclResource::Node, AclAccess::Read),
-    (AclResource::Intention, AclAccess::Write),
-    (AclResource::Mesh, AclAccess::Write),
-    (AclResource::Operator, AclAccess::Write),
-]);
-const CONFIG_TXN: RequiredPermission = RequiredPermission::Named(&[
-    (AclResource::Service, AclAccess::Write),
-    (AclResource::Service, AclAccess::Read),
-    (AclResource::Node, AclAccess::Read),
-    (AclResource::Intention, AclAccess::Write),
-    (AclResource::Intention, AclAccess::Read),
-    (AclResource::Mesh, AclAccess::Write),
-    (AclResource::Mesh, AclAccess::Read),
-    (AclResource::Operator, AclAccess::Write),
-    (AclResource::Operator, AclAccess::Read),
-]);
-const CANARY_START: RequiredPermission = RequiredPermission::Named(&[
-    (AclResource::Service, AclAccess::Write),
-    (AclResource::Service, AclAccess::Read),
-]);
-const CANARY_CHANGE: RequiredPermission =
-    RequiredPermission::PathName(AclResource::Service, AclAccess::Write);
-const NAMESPACES_SEEN: RequiredPermission = RequiredPermission::Rows(&[
-    (AclResource::Operator, AclAccess::Read),
-    (AclResource::Service, AclAccess::Read),
-]);
-const NAMESPACE_WRITE: RequiredPermission = RequiredPermission::Named(&[
-    (AclResource::Operator, AclAccess::Write),
-    (AclResource::Service, AclAccess::Write),
-    (AclResource::Intention, AclAccess::Write),
-]);
-const TXN: RequiredPermission = RequiredPermission::Named(&[
-    (AclResource::Mesh, AclAccess::Write),
-    (AclResource::Key, AclAccess::Read),
-    (AclResource::Key, AclAccess::Write),
-    (AclResource::KeyPrefix, AclAccess::Write),
-    (AclResource::Node, AclAccess::Read),
-    (AclResource::Node, AclAccess::Write),
-    (AclResource::Service, AclAccess::Read),
-    (AclResource::Service, AclAccess::Write),
-    (AclResource::Session, AclAccess::Write),
-]);
 
 /// All routes.
 #[rustfmt::skip]

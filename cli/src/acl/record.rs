@@ -375,9 +375,7 @@ pub(crate) fn has_globs(record: &Value) -> bool {
 /// Returns the record in the response to a write. Fails unless the servers confirm its glob rules, because Consul stores
 /// such rules and ignores them.
 fn stored_record(response: &AgentResponse, has_globs: bool) -> Result<Value, CliFailure> {
-    let applied = response.headers.get_all("x-weft-applied").iter();
-    let mut applied = applied.flat_map(|names| names.to_str().unwrap_or_default().split(','));
-    if has_globs && !applied.any(|name| name.trim() == "globs") {
+    if has_globs && !response.has_applied("globs") {
         let text = "the policy was stored, but these servers ignore its glob rules, including those that deny";
         return Err(CliFailure::new(CliExit::Negative, text)
             .hint("replace them with exact or prefix rules; glob rules need weft 0.3 or later"));

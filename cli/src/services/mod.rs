@@ -196,15 +196,8 @@ async fn register(client: AgentHttpClient, args: &ServiceRegisterArgs) -> CliRes
 
 /// Fails if the agent did not confirm the fields that Consul and weft 0.2 ignore.
 fn require_extensions(service: &FileService, response: &AgentResponse) -> CliResult {
-    let applied = response.headers.get("x-weft-applied");
-    let applied = applied.and_then(|names| names.to_str().ok());
-    let applied: Vec<_> = applied
-        .unwrap_or_default()
-        .split(',')
-        .map(str::trim)
-        .collect();
     let mut ignored = service.extensions.clone();
-    ignored.retain(|name| !applied.contains(name));
+    ignored.retain(|name| !response.has_applied(name));
     if ignored.is_empty() {
         return Ok(());
     }

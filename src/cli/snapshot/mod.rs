@@ -55,12 +55,12 @@ enum SnapshotSubcommand {
     List(SnapshotListArgs),
     /// Replace the state of the servers with a snapshot archive
     #[command(
-        after_help = "Examples:\n  weft snapshot restore backup.snap\n  weft snapshot restore -http-addr=10.0.0.1:8500 backup.snap"
+        after_help = "Examples:\n  weft snapshot restore backup.snap\n  weft snapshot restore -http-addr=10.0.0.1:8500 backup.snap\n  weft snapshot restore s3://backups/weft/"
     )]
     Restore(SnapshotRestoreArgs),
     /// Save the state of the servers to a file or to S3-compatible storage
     #[command(
-        after_help = "Examples:\n  weft snapshot save backup.snap\n  weft snapshot save -verify -keep=14 /var/backups/weft"
+        after_help = "Examples:\n  weft snapshot save backup.snap\n  weft snapshot save -verify -keep=14 /var/backups/weft\n  weft snapshot save -verify -keep=14 s3://backups/weft/"
     )]
     Save(SnapshotSaveArgs),
     /// Test that an archive can be restored, in memory and without a cluster

@@ -11,6 +11,14 @@ use weft_harness::{World, output_text, weft};
 const NOT_RUN: &[(&str, &str)] = &[
     ("weft setup", "needs root and systemd; tests/vm-cluster.sh"),
     (
+        "weft snapshot save -verify -keep=14 s3://",
+        "needs a bucket; tests/python/s3",
+    ),
+    (
+        "weft snapshot restore s3://",
+        "needs a bucket; tests/python/s3",
+    ),
+    (
         "weft explain request",
         "wants calls through the mesh; the guide",
     ),

@@ -66,7 +66,7 @@ LIMITS = [
     ),
     Limit(
         {
-            "registration": "ID Name Tags Address Port TaggedAddresses EnableTagOverride SocketPath Check Checks Token Locality.* Weights.* Ports.* Connect.* Kind "
+            "registration": "ID Name Tags Address Port TaggedAddresses EnableTagOverride SocketPath Check Checks TagChecks Token Locality.* Weights.* Ports.* Connect.* Kind "
             "Proxy.DestinationService*",
             "service-defaults": "Destination.*",
         },

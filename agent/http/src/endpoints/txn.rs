@@ -70,9 +70,7 @@ pub(crate) async fn put(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let applied = own_features(&txn);
     let outcome = call.write(Command::Txn(txn)).await?;
     match outcome.result {
-        Some(v1::outcome::Result::Txn(outcome)) => {
-            Ok(reply(&call, outcome, None).applied(&applied))
-        }
+        Some(v1::outcome::Result::Txn(outcome)) => Ok(reply(&call, outcome, None).applied(applied)),
         _ => Err(ApiError::internal(
             "txn.outcome",
             "The transaction returned no result",

@@ -179,10 +179,11 @@ impl ApiReply {
         self
     }
 
-    /// Names the parameters that were honoured. Consul and older versions ignore unknown parameters, so a client cannot
+    /// Names the parameters and fields that were honoured. Consul and older versions ignore them, so a client cannot
     /// infer this from the status. Adds no header if `names` is empty.
-    pub(crate) fn applied(self, names: &[&str]) -> Self {
-        match HeaderValue::from_str(&names.join(", ")) {
+    pub(crate) fn applied<'a>(self, names: impl IntoIterator<Item = &'a str>) -> Self {
+        let names = Vec::from_iter(names).join(", ");
+        match HeaderValue::from_str(&names) {
             Ok(value) if !names.is_empty() => {
                 self.with(HeaderName::from_static(weft_api::APPLIED_HEADER), value)
             }

@@ -139,7 +139,7 @@ pub(super) const SAMPLES: &[BodySample] = &[
         "Service":{"Service":"web","OnlyPassing":true,"IgnoreCheckIDs":["a"],"Near":"_agent","Tags":["v1"],"NodeMeta":{"rack":"a"},"ServiceMeta":{"team":"a"},
         "Connect":false,"Peer":"","Failover":{"NearestN":0,"Datacenters":[],"Targets":[{"Datacenter":"dc2","Peer":""}]}}}"#),
     sample("PUT /v1/query/", "<query>",
-        r#"{"ID":"<query>","Name":"old","Service":{"Service":"web"},"CreateIndex":1}"#),
+        r#"{"ID":"<query>","Name":"old","Service":{"Service":"web","Merge":{"Datacenters":["dc1"],"Peers":["east"]}},"CreateIndex":1}"#),
     sample("PUT /v1/coordinate/update", "",
         r#"{"Node":"txn","Segment":"","Coord":{"Vec":[0,0,0,0,0,0,0,0],"Error":1.5,"Adjustment":0,"Height":0.00001}}"#),
     sample("PUT /v1/operator/tls/ca", "",

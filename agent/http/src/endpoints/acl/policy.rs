@@ -6,7 +6,6 @@
 
 use std::sync::Arc;
 
-use http::{HeaderName, HeaderValue};
 use weft_catalog::acl::{MANAGEMENT_POLICY, READ_ONLY_POLICY, has_glob_rules, rule_warnings};
 use weft_catalog::{CatalogState, IndexedResult, ReadTrace};
 use weft_config::acl_rules;
@@ -28,8 +27,6 @@ use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
 use crate::request::warnings::with_warnings;
 
-/// Confirms that the glob rules of a written policy are enforced. Consul stores such rules and ignores them.
-const APPLIED: HeaderName = HeaderName::from_static("x-weft-applied");
 /// Reason ID of a warning about a deny rule that protects less than it appears to.
 const INEFFECTIVE_REASON: &str = "acl.policy.ineffective_rule";
 
@@ -103,11 +100,8 @@ async fn put(call: &ApiCall, policy: v1::AclPolicy) -> Result<ApiReply, ApiError
         tracing::warn!(reason = INEFFECTIVE_REASON, acl.policy = %written.name, %detail, "a deny rule protects less than it appears to");
     }
     let reply = policy_reply(written);
-    Ok(if has_glob_rules(&written.parsed) {
-        reply.with(APPLIED, HeaderValue::from_static("globs"))
-    } else {
-        reply
-    })
+    // Consul stores glob rules and ignores them, so a client needs a confirmation that they are enforced.
+    Ok(reply.applied(has_glob_rules(&written.parsed).then_some("globs")))
 }
 
 /// Builds the response with a policy, and with the warnings about its rules.

@@ -11,7 +11,6 @@ use weft_config::definition::{CheckDefinition, CheckStatus, RegistrationSource, 
 use weft_proto::json::{JsonObject, records};
 use weft_proto::v1;
 
-use super::agent_service::with_applied;
 use crate::request::body::schemas;
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
@@ -57,7 +56,7 @@ pub(crate) async fn register(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     if check.token.is_empty() {
         call.sent_token().clone_into(&mut check.token);
     }
-    let reply = with_applied(ApiReply::empty(), check.extensions());
+    let reply = ApiReply::empty().applied(check.extensions());
     call.api
         .deps
         .local

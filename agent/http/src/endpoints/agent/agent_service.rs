@@ -32,7 +32,6 @@ use crate::request::reply::ApiReply;
 use crate::request::rows::RowSelection;
 use crate::request::warnings::with_warnings;
 
-const APPLIED: HeaderName = HeaderName::from_static("x-weft-applied");
 const REASON: HeaderName = HeaderName::from_static("x-consul-reason");
 /// Plain text content type without a charset, matching Consul's responses on these endpoints.
 const PLAIN: HeaderValue = HeaderValue::from_static("text/plain");
@@ -77,7 +76,7 @@ pub(crate) async fn register(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     };
     keep_token(&mut definition, token);
     let subject = format!("service {}", definition.service.id);
-    let reply = with_applied(ApiReply::empty(), definition.extensions());
+    let reply = ApiReply::empty().applied(definition.extensions());
     let replace = call.query.get("replace-existing-checks");
     let options = RegisterOptions {
         replace_existing_checks: replace
@@ -225,7 +224,7 @@ pub(crate) async fn get(call: ApiCall) -> Result<ApiReply, ApiError> {
         ));
     };
     let reply = view.reply(&call, with_sources);
-    Ok(with_applied(reply, with_sources.then_some("sources")))
+    Ok(reply.applied(with_sources.then_some("sources")))
 }
 
 /// Parses a query parameter that is true if it has no value.
@@ -237,20 +236,6 @@ pub(super) fn flag(call: &ApiCall, name: &str, reason: &'static str) -> Result<b
             let message = format!("Invalid value for {name}: {text:?} is neither true nor false");
             ApiError::bad_request(reason, message)
         }),
-    }
-}
-
-/// Names the parameters and fields that were honoured, so that a client can tell this agent from an older agent that
-/// ignores them.
-pub(super) fn with_applied(
-    reply: ApiReply,
-    names: impl IntoIterator<Item = &'static str>,
-) -> ApiReply {
-    let names = Vec::from_iter(names).join(", ");
-    if names.is_empty() {
-        reply
-    } else {
-        reply.with(APPLIED, header(&names))
     }
 }
 

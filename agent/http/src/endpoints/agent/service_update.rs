@@ -38,7 +38,7 @@ pub(crate) async fn update(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let parameters = ["cas", "reset"].into_iter();
     let parameters = parameters.filter(|name| call.query.has(name));
     let applied = std::iter::once("update").chain(parameters);
-    Ok(agent_service::with_applied(reply, applied))
+    Ok(reply.applied(applied))
 }
 
 /// Requires write access to the service. As in a registration, a proxy also needs write access to its destination,

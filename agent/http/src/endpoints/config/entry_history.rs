@@ -68,7 +68,7 @@ pub(super) async fn versions(
                 });
             });
         });
-        ReadResult::exact(pass.state.index().get(), reply.applied(&["history"]))
+        ReadResult::exact(pass.state.index().get(), reply.applied(["history"]))
     })
     .await
 }
@@ -108,7 +108,7 @@ pub(super) async fn undo(call: &ApiCall, may_see: &EntryFilter<'_>) -> Result<Ap
             }),
             Err(error) => error.into_reply(),
         };
-        ReadResult::exact(pass.state.index().get(), reply.applied(&["undo"]))
+        ReadResult::exact(pass.state.index().get(), reply.applied(["undo"]))
     })
     .await
 }

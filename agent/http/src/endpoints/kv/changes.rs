@@ -146,6 +146,6 @@ impl IncrementalRead<'_> {
                     .string(&format!("{:016x}", guard.authorizer().fingerprint()));
             }
         });
-        ApiReply::json(json.into_bytes()).applied(&["deletions"])
+        ApiReply::json(json.into_bytes()).applied(["deletions"])
     }
 }

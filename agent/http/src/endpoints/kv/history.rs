@@ -37,7 +37,7 @@ pub(super) async fn versions(call: &ApiCall, key: &[u8]) -> Result<ApiReply, Api
                     });
             });
         });
-        ReadResult::exact(pass.state.index().get(), reply.applied(&["history"]))
+        ReadResult::exact(pass.state.index().get(), reply.applied(["history"]))
     })
     .await
 }
@@ -58,7 +58,7 @@ pub(super) async fn version(call: &ApiCall, key: &[u8]) -> Result<ApiReply, ApiE
             Some(version) if is_raw => raw_value(version.value.clone()),
             Some(version) => ApiReply::json_from(|json| write_version(json, call, pass, version)),
         };
-        ReadResult::exact(pass.state.index().get(), reply.applied(&["version"]))
+        ReadResult::exact(pass.state.index().get(), reply.applied(["version"]))
     })
     .await
 }

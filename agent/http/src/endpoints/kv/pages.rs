@@ -55,7 +55,7 @@ pub(super) async fn page(call: &ApiCall, prefix: &[u8]) -> Result<ApiReply, ApiE
                 }
             }
         });
-        let mut reply = ApiReply::json(json.into_bytes()).applied(&["per_page"]);
+        let mut reply = ApiReply::json(json.into_bytes()).applied(["per_page"]);
         if let Some(last) = last.filter(|_| rows.next().is_some()) {
             let token =
                 HeaderValue::try_from(encode_token(&last)).expect("base64 is a valid header value");
@@ -79,7 +79,7 @@ pub(super) async fn count(call: &ApiCall, prefix: &[u8]) -> Result<ApiReply, Api
         let count = pass.reader.kv_listing(listing, is_visible).count();
         let reply =
             ApiReply::json_from(|json| json.object(|json| json.key("Count").number(count as u64)));
-        ReadResult::exact(pass.state.index().get(), reply.applied(&["count"]))
+        ReadResult::exact(pass.state.index().get(), reply.applied(["count"]))
     })
     .await
 }

@@ -142,12 +142,11 @@ async fn run(
     let _turn = call.api.writes.keys.turn(value_bytes).await?;
     let outcome = call.write(v1::stamped::Command::Kv(command)).await?;
     let is_done = outcome.result == Some(v1::outcome::Result::Applied(true));
-    let applied: Vec<_> = supported
+    let applied = supported
         .iter()
         .copied()
-        .filter(|name| call.query.has(name))
-        .collect();
-    Ok(ApiReply::json_bool(is_done).applied(&applied))
+        .filter(|name| call.query.has(name));
+    Ok(ApiReply::json_bool(is_done).applied(applied))
 }
 
 fn refuse_unsupported(query: &QueryString, supported: &[&str]) -> Result<(), ApiError> {

@@ -269,9 +269,17 @@ static QUERY_SERVICE: BodySchema = BodySchema {
         "Connect",
         "Peer",
     ],
-    nested: &[("Failover", Object(&QUERY_FAILOVER))],
+    nested: &[
+        ("Failover", Object(&QUERY_FAILOVER)),
+        ("Merge", Object(&QUERY_MERGE)),
+    ],
     tolerated: &[("SamenessGroup", Text)],
     includes: &[&SCOPE],
+    ..BodySchema::EMPTY
+};
+
+static QUERY_MERGE: BodySchema = BodySchema {
+    values: &["Datacenters", "Peers"],
     ..BodySchema::EMPTY
 };
 
