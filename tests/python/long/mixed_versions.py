@@ -22,6 +22,7 @@ import sys
 import tempfile
 
 from ..harness import SOON, Report, ask, in_own_network, until_async
+from .upgrade_features import check_deny_globs, check_tags, check_ttl
 from .upgrade_machines import (
     REMOTE,
     SERVERS,
@@ -48,6 +49,8 @@ NEW_COMMANDS = {
     "weft kv put -ttl=1h lease held": FINALIZE,
     "weft kv delete -purge lease": FINALIZE,
     """echo '{"Kind": "kv-history", "Name": "all", "Prefix": ""}' | weft config write -""": FINALIZE,
+    """weft acl policy create -name=globs -rules='key_glob "*/secret" { policy = "deny" }'""": FINALIZE,
+    "weft query write -name=everywhere -service=orders -merge-datacenter=dc1": FINALIZE,
 }
 # IDs of the `weft check` checks that warn while agents run different versions.
 VERSION_CHECKS = ("agent.version", "gossip.versions", "mesh.replaced", "servers.version", "views.refused")
@@ -95,6 +98,8 @@ class Upgrade:
         await self.finish_new_features()
         await self.install(self.clients[0], self.without_namespaces)
         await self.install(self.clients[1], self.released)
+        await check_deny_globs(self.report, self.clients[1], self.clients[2])
+        await check_ttl(self.report, self.clients[1])
         await check_older_agent(self.report, self.clients[0], self.clients[2])
         await self.verify("a namespace has the same names")
         await self.refuse_downgrade()
@@ -139,8 +144,11 @@ class Upgrade:
         """Rolls all machines back and upgrades them again. The release must read all new data and snapshots."""
         await self.refuse_new_features(self.servers[0])
         await self.succeed(self.servers[0], f"weft snapshot save -verify {self.folder}/upgraded.snap")
+        await self.succeed(self.clients[0], "weft services update orders -add-tag=updated")
+        await check_tags(self.report, self.clients[0], ["updated"])
         for machine in reversed(self.machines):
             await self.install(machine, self.released)
+        await check_tags(self.report, self.clients[0], [])
         await self.succeed(self.servers[0], "weft revoke -list | grep lost")
         await self.succeed(self.servers[0], f"weft snapshot inspect {self.folder}/upgraded.snap")
         for machine in self.machines:
