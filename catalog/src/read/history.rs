@@ -44,7 +44,8 @@ impl StateReader<'_> {
         newest_first(&state.history.keys, &Bytes::copy_from_slice(key), current)
     }
 
-    /// Returns the versions of a config entry, newest first.
+    /// Returns the versions of a config entry, newest first. The create index of a deleted entry is 0 if the history no
+    /// longer has its creation.
     #[must_use]
     pub fn config_history(&self, kind: Kind, name: &str) -> Vec<ConfigVersion> {
         let stored = self
@@ -52,14 +53,21 @@ impl StateReader<'_> {
             .config
             .get(&NamePairRef(kind.as_str(), &keys::fold(name)));
         let current = stored.map(|entry| config_as_version(entry));
-        newest_first(
-            &self.state.history.config,
-            &config_subject(kind, name),
-            current,
-        )
-        .into_iter()
-        .filter_map(|version| parse_version(kind, version))
-        .collect()
+        let subject = config_subject(kind, name);
+        let versions = newest_first(&self.state.history.config, &subject, current);
+        let mut stored_create_index = stored.map(|entry| entry.create_index);
+        let lifetimes = versions.chunk_by(|newer, older| !newer.deleted && !older.deleted);
+        lifetimes
+            .flat_map(|lifetime| {
+                let creation = lifetime.last().filter(|oldest| oldest.created);
+                let create_index = stored_create_index
+                    .take()
+                    .or_else(|| creation.map(|version| version.index));
+                lifetime.iter().filter_map(move |version| {
+                    parse_version(kind, version.clone(), create_index.unwrap_or(0))
+                })
+            })
+            .collect()
     }
 
     /// Returns the changes that the command at `index` made to config entries, as far as the history has them.
@@ -82,8 +90,8 @@ impl StateReader<'_> {
                 Some(ConfigEntryEdit {
                     kind,
                     name: name.to_owned(),
-                    after: parse_version(kind, version.clone())?,
-                    before: before.and_then(|before| parse_version(kind, before.clone())),
+                    after: parse_version(kind, version.clone(), 0)?,
+                    before: before.and_then(|before| parse_version(kind, before.clone(), 0)),
                 })
             })
             .collect()
@@ -106,7 +114,11 @@ fn newest_first(
 }
 
 /// Parses the stored JSON of a version. Returns `None` only for a row that weft has not written.
-fn parse_version(kind: Kind, version: Arc<RecordVersion>) -> Option<ConfigVersion> {
+fn parse_version(
+    kind: Kind,
+    version: Arc<RecordVersion>,
+    create_index: u64,
+) -> Option<ConfigVersion> {
     if version.deleted {
         return Some(ConfigVersion {
             version,
@@ -119,6 +131,7 @@ fn parse_version(kind: Kind, version: Arc<RecordVersion>) -> Option<ConfigVersio
         kind: kind.as_str().to_owned(),
         name: members.get("Name")?.as_str()?.to_owned(),
         json: json.to_owned(),
+        create_index,
         modify_index: version.index,
         ..v1::ConfigEntry::default()
     };

@@ -60,7 +60,10 @@ impl ApiCall {
         let resource = named_resource(self.route.path).filter(|_| self.peer().is_none())?;
         let name = self.path_name_bytes().ok()?;
         let authorizer = self.guard.authorizer();
-        if resource == AclResource::Key && (self.query.has("recurse") || self.query.has("keys")) {
+        let is_prefix = ["recurse", "keys", "count"]
+            .iter()
+            .any(|name| self.query.has(name));
+        if resource == AclResource::Key && is_prefix {
             let (some, all) = authorizer.reads_keys_below(&name);
             return Some((resource, some, all));
         }

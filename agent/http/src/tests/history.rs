@@ -248,3 +248,54 @@ async fn version_with_a_secret_is_shown_without_it_and_cannot_be_restored() {
     }
     world.stop().await;
 }
+
+#[tokio::test]
+async fn dry_run_warns_about_discarded_versions() {
+    let world = finalized().await;
+    let policy = json!({"Kind": "kv-history", "Name": "app", "Prefix": "app/"}).to_string();
+    as_root(&world, "PUT /v1/config", &policy).await;
+    for value in ["one", "two"] {
+        as_root(&world, "PUT /v1/kv/app/a", value).await;
+    }
+    let unchanged = as_root(&world, "PUT /v1/config?dry-run", &policy).await;
+    assert_eq!(unchanged.json()["Warnings"], json!([]));
+    let deleted = as_root(&world, "DELETE /v1/config/kv-history/app?dry-run", "").await;
+    assert_eq!(
+        deleted.json()["Warnings"],
+        json!(["this change permanently discards versions from the history of keys: 2"])
+    );
+    world.stop().await;
+}
+
+#[tokio::test]
+async fn versions_of_an_entry_have_the_index_of_their_creation() {
+    let world = finalized().await;
+    let path = "/v1/config/service-defaults/web";
+    for protocol in ["tcp", "http"] {
+        as_root(
+            &world,
+            "PUT /v1/config",
+            &defaults("web", protocol).to_string(),
+        )
+        .await;
+    }
+    as_root(&world, &format!("DELETE {path}"), "").await;
+    for protocol in ["tcp", "grpc"] {
+        as_root(
+            &world,
+            "PUT /v1/config",
+            &defaults("web", protocol).to_string(),
+        )
+        .await;
+    }
+    let history = as_root(&world, &format!("GET {path}?history"), "").await;
+    assert_eq!(
+        field_of_versions(&history, "/ModifyIndex"),
+        json!([6, 5, 4, 3, 2])
+    );
+    assert_eq!(
+        field_of_versions(&history, "/Entry/CreateIndex"),
+        json!([5, 5, null, 2, 2])
+    );
+    world.stop().await;
+}

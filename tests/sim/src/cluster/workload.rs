@@ -124,18 +124,18 @@ impl KeyUser {
             _ => 0,
         };
         match self.client.rng.random_range(0..25) {
-            20..22 => KvRequest::PutWithTtl {
-                value,
-                ttl: KEY_TTL,
-            },
-            22 => KvRequest::Renew,
-            23..25 => self.plan_rollback(key).await.unwrap_or(KvRequest::Get),
             0..9 => KvRequest::Get,
             9..13 => KvRequest::Put { value },
             13..16 => KvRequest::Cas { value, index },
             16 => KvRequest::Delete,
             17..19 => KvRequest::Acquire { value, session },
-            _ => KvRequest::Release { value, session },
+            19 => KvRequest::Release { value, session },
+            20..22 => KvRequest::PutWithTtl {
+                value,
+                ttl: KEY_TTL,
+            },
+            22 => KvRequest::Renew,
+            _ => self.plan_rollback(key).await.unwrap_or(KvRequest::Get),
         }
     }
 

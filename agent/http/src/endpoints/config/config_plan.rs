@@ -161,6 +161,15 @@ pub(super) async fn plan_reply(
         datacenter: call.api.deps.info.datacenter.clone(),
         default_policy: call.api.config.default_intention_policy,
     };
+    let discarded = before
+        .counts()
+        .kv_versions
+        .saturating_sub(after.counts().kv_versions);
+    if discarded > 0 {
+        warnings.push(format!(
+            "this change permanently discards versions from the history of keys: {discarded}"
+        ));
+    }
     // Run on a blocking thread, because the comparison may resolve many discovery chains.
     let compare = move || compare(&before, &after, &changed, &rates, &context);
     let plan = tokio::task::spawn_blocking(compare).await;

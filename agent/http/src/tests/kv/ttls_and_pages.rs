@@ -152,7 +152,7 @@ async fn pages(world: &World, path: &str) -> Vec<String> {
         let page = world.get(&format!("{path}&next_token={token}")).await;
         assert_eq!(page.header("X-Weft-Applied"), "per_page");
         pages.push(page.text());
-        token = page.header("X-Weft-NextToken").to_owned();
+        token = page.header("X-Weft-Nexttoken").to_owned();
         if token.is_empty() {
             return pages;
         }
@@ -195,7 +195,7 @@ async fn pages_and_counts_omit_hidden_keys() {
     let first = world.get("/v1/kv/p/?keys&per_page=1").await;
     let of_other_prefix = format!(
         "GET /v1/kv/q?keys&per_page=1&next_token={}",
-        first.header("X-Weft-NextToken")
+        first.header("X-Weft-Nexttoken")
     );
     for (request, named) in [
         (of_other_prefix.as_str(), "?next_token"),
