@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import test from "node:test";
 
 import { withCluster, withPage } from "./browser.mjs";
+import { until } from "./cluster/machines.mjs";
 import { startEmpty } from "./cluster/others.mjs";
 import { paymentShares } from "./cluster/shop.mjs";
 
@@ -58,6 +59,7 @@ test("restoring a deleted intention leaves the other intentions of its destinati
     await page.goto(`${ui}intentions/default:default:web:default:default:db`);
     await page.getByRole("button", { name: /deleted, index/ }).waitFor();
     assert.equal(await versionsOf(page).count(), 2);
+    await page.getByRole("button", { name: /^\d\d:\d\d:\d\d index \d+$/ }).waitFor();
     await (await openRestore(page, 1)).getByRole("button", { name: "Restore" }).click();
     await page.getByText("The intention web → db is restored.").waitFor();
     const { Sources } = await api.get("/v1/config/service-intentions/db");
@@ -76,4 +78,26 @@ test("version of a certificate cannot be restored, because history lacks its key
     await versionsOf(page).nth(1).click();
     await page.getByText("This version cannot be restored, because history stores no secrets.").waitFor();
     assert.doesNotMatch(await page.getByRole("region", { name: "Difference" }).innerText(), /PRIVATE KEY/);
+  }));
+
+/** Starts dc1 and its secondary datacenter dc2. */
+async function startSecondary(machines) {
+  const flags = ["-server", "-bootstrap-expect=1", '-hcl=primary_datacenter = "dc1"'];
+  const api = machines.agent("server-1", 11, flags);
+  await api.hasLeader();
+  machines.agent("server-2", 12, [...flags, "-datacenter=dc2", `-retry-join-wan=${api.address}`], "dc2");
+  return { api, ui: api.ui };
+}
+
+test("history in a secondary datacenter leads to the primary for a restore", () =>
+  withCluster(startSecondary, {}, async (page, ui, { api }) => {
+    const path = "config/service-defaults/db";
+    for (const Protocol of ["http", "grpc"]) {
+      await api.put("/v1/config", { Kind: "service-defaults", Name: "db", Protocol });
+      await until("dc2 has the entry", async () => (await api.get(`/v1/${path}?dc=dc2`)).Protocol === Protocol);
+    }
+    await page.goto(ui.replace("dc1", "dc2") + path);
+    await versionsOf(page).nth(1).click();
+    await page.getByRole("link", { name: "Restore it in the primary datacenter, dc1" }).click();
+    await page.waitForURL(ui + path);
   }));

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import test from "node:test";
 
 import { withBrowser, withCluster, withPage } from "./browser.mjs";
-import { startEmpty } from "./cluster/others.mjs";
+import { startEmpty, transact } from "./cluster/others.mjs";
 import { accessibilityProblems, cutOffParts } from "./inspect.mjs";
 
 const keepHistory = (api, Name) =>
@@ -137,4 +137,22 @@ test("token that may only read a key sees the permission that its history needs"
       await historyOf(page).getByText("Needs key:write on kept/shown").waitFor();
       assert.equal(await page.getByLabel("Value", { exact: true }).inputValue(), "latest");
     });
+  }));
+
+test("oldest version is within reach beside a long list of keys", () =>
+  withCluster(startEmpty, { height: 600 }, async (page, ui, { api }) => {
+    await keepHistory(api, "long");
+    await transact(
+      api,
+      Array.from({ length: 200 }, (_, index) => ({ KV: { Verb: "set", Key: `long/${index}` } })),
+    );
+    for (let value = 0; value < 9; value++) await api.put("/v1/kv/long/0", String(value));
+    await page.goto(`${ui}kv/long/0/edit`);
+    const oldest = historyOf(page).getByRole("listitem").nth(9);
+    await oldest.waitFor();
+    await page.getByText("200 keys.").waitFor();
+    await page.evaluate(() => window.scrollTo(0, 2_000));
+    await page.locator(".kv-panel").evaluate((panel) => (panel.scrollTop = panel.scrollHeight));
+    const { y, height } = await oldest.boundingBox();
+    assert.ok(y > 0 && y + height < 600, `it is at ${y}`);
   }));

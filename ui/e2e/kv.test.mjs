@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import test from "node:test";
 
 import { withCluster, withPage } from "./browser.mjs";
-import { startEmpty, transact } from "./cluster/others.mjs";
+import { startDatacenters, startEmpty, transact } from "./cluster/others.mjs";
 
 const write = (api, key, data) => api.put(`/v1/kv/${key}`, data);
 const valueOf = async (api, key) => (await api.send("GET", `/v1/kv/${key}?raw`)).text();
@@ -212,4 +212,11 @@ test("key browser works with servers that ignore pages, counts, TTLs and history
     await page.getByRole("link", { name: "flat/" }).click();
     await page.getByText("1,200 keys.", { exact: true }).waitFor();
     assert.equal(await page.getByRole("button", { name: "Show more" }).count(), 0);
+  }));
+
+test("sizes of subfolders come from the selected datacenter", () =>
+  withCluster(startDatacenters, {}, async (page, ui, { api }) => {
+    for (const key of ["sub/a", "sub/a?dc=dc2", "sub/b?dc=dc2"]) await write(api, `far/${key}`, "x");
+    await page.goto(`${ui.replace("dc1", "dc2")}kv/far/`);
+    await page.getByRole("row", { name: "sub/ 2" }).waitFor();
   }));

@@ -49,6 +49,8 @@ const NOT_A_RACE = new Set([
   "upgrade.not_ready",
   "kv.ttl.locked",
   "kv.ttl.missing",
+  "config.history.duplicate",
+  "config.too_many",
   "history.secret",
   "history.secondary",
 ]);

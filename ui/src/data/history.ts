@@ -5,6 +5,8 @@ export interface RecordVersion {
   ModifyIndex: number;
   /** Absent if the version was written before history was enabled. */
   ModifyTime?: string;
+  /** Whether the content may be older than `ModifyTime`. The API does not set this. */
+  mayBeOlder?: boolean;
   AccessorID?: string;
   /** Description of the token that wrote the version. */
   Who?: string;

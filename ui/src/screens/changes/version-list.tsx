@@ -35,7 +35,7 @@ export function VersionList<Version extends RecordVersion>({ versions, textOf, a
             <li key={ModifyIndex}>
               <button type="button" aria-expanded={isOpen} onClick={() => setOpen(isOpen ? "" : String(ModifyIndex))}>
                 {ModifyTime ? <VersionTime at={ModifyTime} /> : <span class="soft">time unknown</span>}
-                <span>{authorOf(version)}</span>
+                <span>{ModifyTime && version.mayBeOlder ? "or earlier" : authorOf(version)}</span>
                 <span class="soft">
                   {(Deleted || place === 0) && <b>{Deleted ? "deleted" : "current"}, </b>}index {ModifyIndex}
                 </span>

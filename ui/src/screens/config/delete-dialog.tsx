@@ -38,6 +38,9 @@ export function DeleteDialog({ subject, entry, remaining, onClose, onDeleted }: 
   };
   return (
     <Dialog title={`Delete ${subject}?`} onClose={onClose}>
+      {entry.Kind === "kv-history" && (
+        <p class="config-note">This discards the earlier versions of its keys, unless another entry covers them.</p>
+      )}
       <PlanView planned={planned} subject={`${entry.Kind} ${entry.Name}`} />
       {write.error && <ErrorMessage error={write.error} />}
       <p class="buttons">

@@ -25,13 +25,14 @@ export interface EntryPart {
 /** Lists the versions of an entry or of a part of it, also after a deletion. Shows nothing if there are none. */
 export function EntryHistory({ kind, name, part }: EntryName & { part?: EntryPart }) {
   const history = useResource<EntryVersions>(url`/v1/config/${kind}/${name}?history`, ["config"]);
+  const stored = useResource<ConfigEntry>(part && url`/v1/config/${kind}/${name}`, ["config"]).data;
   const [restored, setRestored] = useState<EntryVersion>();
   const needed = writeRight({ kind, name });
   const missing = useMissingRight(needed.right, needed.name);
   const { data, error } = history;
   const textOf = ({ Entry }: EntryVersion) => (Entry ? (part?.textOf ?? entryText)(Entry) : "");
   const all = data && isHistory(data) ? data.Versions : [];
-  const versions = part ? versionsOfPart(all, textOf) : all;
+  const versions = part ? versionsOfPart(all, textOf, stored?.CreateIndex) : all;
   if (versions.length === 0 && (!error || error.kind === "not-found")) return null;
 
   const action = (version: EntryVersion) => {
@@ -61,7 +62,7 @@ export function EntryHistory({ kind, name, part }: EntryName & { part?: EntryPar
         <RestoreDialog
           entry={{ kind, name }}
           subject={part?.subject}
-          wanted={(stored) => (part ? part.restored(stored, earlier) : earlier)}
+          wanted={(current) => (part ? part.restored(current, earlier) : earlier)}
           onClose={() => setRestored(undefined)}
         >
           As it was at index {restored.ModifyIndex}.

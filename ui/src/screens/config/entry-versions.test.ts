@@ -4,7 +4,7 @@ import test from "node:test";
 import { versionsOfPart, type EntryVersion } from "./entry-versions";
 
 /** Builds the versions of an entry that was created at index 1 from the values of its part, newest first. */
-function partHistory(parts: Record<number, string | null>) {
+function partHistory(parts: Record<number, string | null>, createIndex?: number) {
   const versions = Object.entries(parts)
     .reverse()
     .map(([index, Part]): EntryVersion => ({
@@ -13,7 +13,7 @@ function partHistory(parts: Record<number, string | null>) {
       Deleted: Part === null,
       Entry: Part === null ? null : { Kind: "k", Name: "n", CreateIndex: 1, Part },
     }));
-  return versionsOfPart(versions, ({ Entry }) => (Entry?.Part as string | undefined) ?? "").map(
+  return versionsOfPart(versions, ({ Entry }) => (Entry?.Part as string | undefined) ?? "", createIndex).map(
     ({ ModifyIndex, Who, Deleted }) => [ModifyIndex, Who, Deleted],
   );
 }
@@ -30,4 +30,5 @@ test("history of a part lists only the writes that changed it", () => {
 test("oldest stored version names an author only if it created the entry", () => {
   assert.deepEqual(partHistory({ 1: "allow", 2: "allow" }), [[1, "author 1", false]]);
   assert.deepEqual(partHistory({ 8: "allow", 9: "allow" }), [[8, undefined, false]]);
+  assert.deepEqual(partHistory({ 8: "allow", 9: "allow" }, 8), [[8, "author 8", false]]);
 });

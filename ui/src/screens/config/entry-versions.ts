@@ -14,18 +14,22 @@ export interface EntryVersions extends RecordHistory<EntryVersion> {
   PrimaryDatacenter?: string;
 }
 
-/** Returns the versions that changed a part of an entry. `textOf` returns the part, or `""` if it is absent. */
+/**
+ * Returns the versions that changed a part of an entry. `textOf` returns the part, or `""` if it is absent.
+ * `createIndex` is that of the stored entry, if there is one.
+ */
 export function versionsOfPart(
   versions: readonly EntryVersion[],
   textOf: (version: EntryVersion) => string,
+  createIndex?: unknown,
 ): EntryVersion[] {
   const texts = versions.map(textOf);
   return versions.flatMap((version, place): EntryVersion[] => {
     if (texts[place] === (texts[place + 1] ?? "")) return [];
-    const { ModifyIndex, Entry } = version;
+    const { ModifyIndex, ModifyTime, Entry } = version;
     // Unless the oldest stored version created the entry, someone else may have written the part earlier.
-    if (place === versions.length - 1 && Entry?.CreateIndex !== ModifyIndex)
-      return [{ ModifyIndex, Entry, Deleted: false }];
+    if (place === versions.length - 1 && ![createIndex, Entry?.CreateIndex].includes(ModifyIndex))
+      return [{ ModifyIndex, ModifyTime, Entry, Deleted: false, mayBeOlder: true }];
     return [{ ...version, Deleted: texts[place] === "" }];
   });
 }

@@ -12,7 +12,7 @@ import { useWrite } from "../../core/use-write";
 import { encodeName, nameText } from "./key-name";
 import { decodeValue, shortDuration, type KeyRecord } from "./key-value";
 
-export const TTL_HINT = "The key is deleted after this time unless it is renewed, such as 30s, 15m or 24h.";
+export const TTL_HINT = "For example 30s, 15m or 24h. Unless it is renewed, the key is then deleted.";
 
 /** Reports the result of a write. Older servers store the value but ignore its TTL, which is a problem. */
 export function notifyWrite(text: string, ttl: string | undefined, info: ReplyInfo): void {
