@@ -55,6 +55,9 @@ const NAMES_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// Time for which a client agent retains a datacenter that its servers no longer report. A server that has just started
 /// has not yet discovered the other datacenters.
 const ABSENCE_MAX: Duration = Duration::from_mins(5);
+/// Time for which a restarted server expects the datacenters that it knew before. The wait is limited, because such a
+/// datacenter may have been removed.
+const REJOIN_WAIT: Duration = Duration::from_mins(5);
 const NAMES_BYTES_MAX: usize = 64 << 10;
 
 /// Connections to other datacenters and, on servers, the WAN gossip pool used to discover them.
@@ -275,8 +278,12 @@ struct PoolFollower {
 impl PoolFollower {
     async fn run(self, stop: CancellationToken) {
         let mut events = self.pool.events();
+        let rejoin_deadline = tokio::time::Instant::now() + REJOIN_WAIT;
+        let knew_others = has_other_datacenter(self.pool.remembered_names(), &self.own);
         loop {
-            self.update().await;
+            let is_rejoining = knew_others && tokio::time::Instant::now() < rejoin_deadline;
+            self.update(self.joins_other_datacenters || is_rejoining)
+                .await;
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return,
@@ -291,7 +298,7 @@ impl PoolFollower {
         }
     }
 
-    async fn update(&self) {
+    async fn update(&self, expects_others: bool) {
         let reports = self.pool.diagnose().await.unwrap_or_default();
         let coordinates = reports
             .into_iter()
@@ -299,8 +306,8 @@ impl PoolFollower {
         let coordinates = coordinates.collect();
         let here = self.pool.coordinate();
         let found = reachable(&self.pool.members(), &self.own, here, &coordinates);
-        if found.is_empty() && self.joins_other_datacenters && !self.remote.is_listed() {
-            // Other datacenters are configured but not joined yet. Do not publish an empty list, or their names would
+        if found.is_empty() && expects_others && !self.remote.is_listed() {
+            // Other datacenters exist but are not joined yet. Do not publish an empty list, or their names would
             // be reported as unknown.
             return;
         }
@@ -320,6 +327,12 @@ impl PoolFollower {
         self.server.set_remote_servers(addresses.collect());
         self.remote.set_datacenters(found);
     }
+}
+
+/// Returns `true` if one of these members of the WAN pool, which are named `NODE.DATACENTER`, is outside `own`.
+fn has_other_datacenter(names: &[String], own: &str) -> bool {
+    let mut datacenters = names.iter().filter_map(|name| name.rsplit_once('.'));
+    datacenters.any(|(_, datacenter)| !datacenter.eq_ignore_ascii_case(own))
 }
 
 /// Returns the other datacenters, sorted by the median round-trip time to their servers. If a datacenter has no live

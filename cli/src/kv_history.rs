@@ -197,15 +197,15 @@ pub(super) async fn rollback(client: AgentHttpClient, args: &KvRollbackArgs) -> 
         return Err(CliFailure::new(CliExit::Conflict, message).hint("look at the history again"));
     }
     let index = version.origin.modify_index;
-    let deleted = if version.origin.deleted {
-        ", in which it was deleted"
-    } else {
-        ""
+    let detail = match version.ttl.as_str() {
+        _ if version.origin.deleted => ", in which it was deleted".to_owned(),
+        "" => String::new(),
+        ttl => format!(", with its TTL of {ttl}"),
     };
     let object = json!({"key": key, "version": index, "done": "rolled back"});
     output::print_result(
         client.format(),
-        format!("Success! Rolled back {key} to version {index}{deleted}"),
+        format!("Success! Rolled back {key} to version {index}{detail}"),
         object,
     )
 }

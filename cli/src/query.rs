@@ -176,6 +176,11 @@ async fn write(client: AgentHttpClient, args: &QueryWriteArgs) -> CliResult {
     let (verb, id) = if let Some(known) = known.filter(|_| !wanted.name.is_empty()) {
         let path = format!("{QUERIES}/{}", known.entry.id);
         client.call(Method::PUT, &path, &[], body).await?;
+        if args.file.is_none() {
+            note!(
+                "note: fields without a flag, such as Token and DNS, were reset; to keep them, write a file"
+            );
+        }
         ("Replaced", known.entry.id)
     } else {
         let created = client.call(Method::POST, QUERIES, &[], body).await?;

@@ -8,8 +8,9 @@ use super::{AclResource, glob_resource};
 
 /// Characters that are special in the patterns of shells, but not in glob rules.
 const SHELL_WILDCARDS: [char; 3] = ['?', '[', '{'];
+const LEADING_SLASH: &str = "denies only keys that begin with a slash; remove the leading slash";
 
-/// Returns one sentence for each deny rule that looks like a pattern and does not act as such.
+/// Returns one sentence for each deny rule that does not match the names that it appears to match.
 #[must_use]
 pub fn rule_warnings(rules: &[v1::AclRule]) -> Vec<String> {
     let denials = rules
@@ -17,7 +18,7 @@ pub fn rule_warnings(rules: &[v1::AclRule]) -> Vec<String> {
         .filter(|rule| [rule.access(), rule.intentions()].contains(&AclRuleAccess::Deny));
     let warnings = denials.filter_map(|rule| match glob_resource(rule) {
         Some(resource) => about_glob(rule, resource),
-        None => about_literal_star(rule),
+        None => about_literal_star(rule).or_else(|| about_leading_slash(rule)),
     });
     warnings.collect()
 }
@@ -57,10 +58,19 @@ fn about_literal_star(rule: &v1::AclRule) -> Option<String> {
     ))
 }
 
+fn about_leading_slash(rule: &v1::AclRule) -> Option<String> {
+    let is_key = AclResource::of_rule(rule.resource()) == Some(AclResource::Key);
+    let kind = if rule.prefix { "_prefix" } else { "" };
+    (is_key && rule.label.starts_with('/'))
+        .then(|| format!("key{kind} {} {LEADING_SLASH}", hcl_string(&rule.label)))
+}
+
 fn about_glob(rule: &v1::AclRule, resource: AclResource) -> Option<String> {
     let problem = if rule.resource() == AclRuleResource::ServiceGlob && rule.pattern.contains('/') {
         "applies only in the namespace default; for other namespaces, put it into a namespace block"
             .to_owned()
+    } else if resource == AclResource::Key && rule.pattern.starts_with('/') {
+        LEADING_SLASH.to_owned()
     } else if resource == AclResource::Key && rule.pattern.ends_with('/') {
         "does not deny the keys in these folders; to include them, append **".to_owned()
     } else {

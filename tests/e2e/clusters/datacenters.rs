@@ -347,3 +347,31 @@ fn merged_query_returns_partial_results_while_datacenter_is_down() {
     second.launch(1);
     wait_for(&["10.0.0.1", "192.0.2.2"], Value::Null);
 }
+
+#[test]
+fn merged_query_is_partial_until_restarted_server_has_rejoined() {
+    let mut first = World::plain(1).with(FAST).start();
+    let mut second = World::plain(1)
+        .with(FAST)
+        .with("-datacenter=dc2")
+        .with(format!("-retry-join-wan={}", first.address(1)))
+        .start();
+    let command = [
+        "query",
+        "write",
+        "-name=all",
+        "-service=consul",
+        "-merge-datacenter=*",
+    ];
+    assert!(first.cli(1, &command).status.success());
+    let execute = |world: &World| read(&world.at(1), "/v1/query/all/execute");
+    first.until("both datacenters", || {
+        (execute(&first)?["Nodes"].as_array()?.len() == 2).then_some(())
+    });
+
+    first.stop(1);
+    second.kill(1);
+    first.launch(1);
+    let result = first.until("a result", || execute(&first));
+    assert_eq!(result["FailedDatacenters"], json!(["*"]));
+}

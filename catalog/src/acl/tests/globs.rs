@@ -259,6 +259,8 @@ fn deny_rules_that_only_look_like_patterns_are_reported() {
         ("agent *-db deny", "rules for agent cannot have patterns"),
         ("key_glob apps/{a,b} deny", "with a literal {"),
         ("key_glob apps/*/env/ deny", "append **"),
+        ("key_glob /apps/** deny", "remove the leading slash"),
+        ("key_prefix /apps/ deny", "remove the leading slash"),
         ("service_glob shop/* deny", "namespace block"),
     ] {
         let warnings = rule_warnings(&[rule(text)]);

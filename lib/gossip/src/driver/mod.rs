@@ -132,6 +132,7 @@ pub struct Gossip {
     commands: mpsc::Sender<DriverCommand>,
     published: Arc<PublishedPool>,
     bound: SocketAddr,
+    remembered_names: Vec<String>,
 }
 
 impl Gossip {
@@ -221,6 +222,11 @@ impl Gossip {
                 ..GossipMetrics::default()
             },
         });
+        let remembered_names = known
+            .addresses
+            .iter()
+            .map(|(name, _)| name.clone())
+            .collect();
         let (commands, inbox) = mpsc::channel(COMMANDS_MAX);
         let parts = event_loop::EventLoopParts {
             core,
@@ -235,7 +241,14 @@ impl Gossip {
             commands,
             published,
             bound,
+            remembered_names,
         })
+    }
+
+    /// Returns the names of the members that this node knew before it started, and through which it tries to rejoin.
+    #[must_use]
+    pub fn remembered_names(&self) -> &[String] {
+        &self.remembered_names
     }
 
     /// Returns the local address of the UDP socket and the TCP listener.

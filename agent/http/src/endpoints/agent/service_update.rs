@@ -18,6 +18,17 @@ pub(crate) async fn update(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let id = call.required_name("Missing service ID")?;
     let body = call.optional_json(&schemas::agent::SERVICE_UPDATE).await?;
     let update = InPlaceUpdate::parse(&body)?;
+    let here = &call.api.deps.info.datacenter;
+    if call
+        .query
+        .get("dc")
+        .is_some_and(|name| !name.is_empty() && !name.eq_ignore_ascii_case(here))
+    {
+        let text = format!(
+            "?dc names another datacenter than {here}: send the update to the instance's own agent"
+        );
+        return Err(ApiError::bad_request(INVALID, text));
+    }
     let reset = agent_service::flag(&call, "reset", INVALID)?;
     if update.is_empty() && !reset {
         return Err(ApiError::bad_request(

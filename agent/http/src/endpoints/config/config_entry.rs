@@ -87,7 +87,12 @@ pub(super) fn authorized_entry(
     let (kind, name, body) = ParsedConfigEntry::decode(call.namespace(), value).map_err(refused)?;
     // Authorize before validating, because compiling the patterns of a large entry can take seconds.
     require_access(call, kind, &name, access)?;
-    let entry = Arc::new(ParsedConfigEntry::checked(kind, name, body).map_err(refused)?);
+    let entry = ParsedConfigEntry::checked(kind, name, body).map_err(|error| match kind {
+        // No client of Consul expects status 500 for this kind.
+        Kind::KeyHistory => ApiError::bad_request(error.reason(), error.to_string()),
+        _ => refused(error),
+    });
+    let entry = Arc::new(entry?);
     let expired = entry
         .check_at(call.api.deps.clock.wall())
         .map_err(refused)?;

@@ -23,6 +23,8 @@ pub(super) fn check_parameters(call: &ApiCall, path: &str, has_name: bool) -> Re
     let query = &call.query;
     let text = if query.has("history") && !has_name {
         "?history requires the path /v1/config/KIND/NAME"
+    } else if query.has("version") {
+        "?version is not supported for config entries: ?history returns all versions"
     } else if query.has("undo") && !path.is_empty() {
         "?undo requires the path /v1/config/"
     } else if (query.has("history") || query.has("undo")) && call.options()?.index > 0 {

@@ -39,7 +39,7 @@ fn client_permissions(call: &ApiCall) -> Result<Option<u64>, ApiError> {
     parsed.map_err(|_| {
         let text =
             "Invalid value for ?permissions: use the field Permissions of the previous response";
-        ApiError::bad_request("kv.number", text)
+        ApiError::bad_request("kv.parameter", text)
     })
 }
 

@@ -93,7 +93,7 @@ fn rows_per_page(text: &str) -> Result<usize, ApiError> {
         let text = format!(
             "Invalid value for ?per_page: {text:?} is not a number from 1 to {PAGE_ROWS_MAX}"
         );
-        ApiError::bad_request("kv.number", text)
+        ApiError::bad_request("kv.parameter", text)
     })
 }
 

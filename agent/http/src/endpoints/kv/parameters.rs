@@ -128,8 +128,14 @@ pub(super) fn number(query: &QueryString, name: &str) -> Result<u64, ApiError> {
     match query.get(name) {
         None => Ok(0),
         Some(text) => text.parse().map_err(|_| {
+            // Requests that Consul also supports get Consul's status 500.
+            let reason = if needs_weft(query) {
+                "kv.parameter"
+            } else {
+                "kv.number"
+            };
             ApiError::bad_request(
-                "kv.number",
+                reason,
                 format!("Invalid value for ?{name}: {text:?} is not an unsigned number"),
             )
         }),

@@ -10,6 +10,7 @@ use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::query::QueryString;
 use crate::request::reply::ApiReply;
+use crate::request::warnings::with_warnings;
 
 const PUT_PARAMETERS: [&str; 3] = ["ttl", "renew", "persist"];
 const DELETE_PARAMETERS: [&str; 1] = ["purge"];
@@ -56,7 +57,12 @@ pub(crate) async fn put(mut call: ApiCall) -> Result<ApiReply, ApiError> {
         ttl_millis,
         purge: false,
     };
-    run(&call, command, &PUT_PARAMETERS).await
+    let reply = run(&call, command, &PUT_PARAMETERS).await?;
+    let misspelled = call
+        .query
+        .has("TTL")
+        .then(|| "?TTL has no effect; did you mean ?ttl?".to_owned());
+    Ok(with_warnings(reply, Vec::from_iter(misspelled)))
 }
 
 /// Returns the verb of a request that changes only the TTL.

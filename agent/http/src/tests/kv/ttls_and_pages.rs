@@ -123,7 +123,11 @@ async fn invalid_write_names_the_parameter_and_changes_nothing() {
         ("PUT /v1/kv/a/1?renew&flags=1", "?flags"),
         ("PUT /v1/kv/a/1?renew&cas=0", "?cas"),
         ("PUT /v1/kv/a/1?renew=false", "?renew"),
+        ("PUT /v1/kv/a/1?renew&cas=x", "?cas"),
         ("PUT /v1/kv/a/1?purge", "?purge"),
+        ("GET /v1/kv/a/1?version=x", "?version"),
+        ("GET /v1/config/mesh/mesh?version=3", "?version"),
+        ("PUT /v1/agent/service/update/web?reset&dc=dc2", "?dc"),
         ("PUT /v1/kv/a/1?version=3", "?version"),
         ("DELETE /v1/kv/a/1?ttl=5s", "?ttl"),
         ("DELETE /v1/kv/a/1?history", "?history"),
@@ -140,7 +144,11 @@ async fn invalid_write_names_the_parameter_and_changes_nothing() {
         assert_names(&world, request, "", named).await;
     }
     assert_names(&world, "PUT /v1/kv/a/1?renew", "new value", "?renew").await;
+    let history = r#"{"Kind": "kv-history", "Name": "a", "Prefix": "", "MaxVersions": 1001}"#;
+    assert_names(&world, "PUT /v1/config", history, "MaxVersions").await;
     assert_eq!(world.backend.writes(), 1);
+    let misspelled = world.ask("PUT /v1/kv/a/2?TTL=5s", "").await;
+    assert!(misspelled.header("X-Weft-Warnings").contains("?ttl"));
     world.stop().await;
 }
 
@@ -202,6 +210,11 @@ async fn pages_and_counts_omit_hidden_keys() {
         (
             "GET /v1/kv/p/?keys&per_page=1&next_token=p/a",
             "?next_token",
+        ),
+        ("GET /v1/kv/p/?recurse&deletions&since=-1", "?since"),
+        (
+            "GET /v1/kv/p/?recurse&deletions&permissions=zz",
+            "?permissions",
         ),
         ("GET /v1/kv/p/?keys&per_page=0", "?per_page"),
         ("GET /v1/kv/p/?keys&per_page=10001", "?per_page"),
