@@ -32,7 +32,7 @@ pub struct KvArgs {
 #[derive(clap::Subcommand)]
 enum KvSubcommand {
     /// Print the number of keys under a prefix
-    #[command(after_help = "Examples:\n  weft kv count app/")]
+    #[command(after_help = "Examples:\n  weft kv count\n  weft kv count app/")]
     Count(KvCountArgs),
     /// Delete a key, or all keys under a prefix
     ///
@@ -56,7 +56,9 @@ enum KvSubcommand {
     ///
     /// Servers keep versions for the prefixes that a kv-history config entry selects. Reading them requires write
     /// permission on the key.
-    #[command(after_help = "Examples:\n  weft kv history app/color")]
+    #[command(
+        after_help = "Examples:\n  weft kv history app/color\n  weft kv history -o json app/color"
+    )]
     History(KvHistoryArgs),
     /// Import keys from the output of `kv export`
     #[command(
@@ -64,7 +66,7 @@ enum KvSubcommand {
     )]
     Import(KvImportArgs),
     /// Remove the TTL of a key, and keep its value
-    #[command(after_help = "Examples:\n  weft kv persist color")]
+    #[command(after_help = "Examples:\n  weft kv persist color\n  weft kv persist -o json color")]
     Persist(KvTtlArgs),
     /// Write a key
     #[command(

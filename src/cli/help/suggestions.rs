@@ -451,7 +451,7 @@ mod tests {
         let argv = ["weft", "kv", "xylophone"].map(str::to_owned);
         assert!(
             unknown_command_message(&root, &argv)
-                .ends_with("`weft kv` are: delete, export, get, import, put.")
+                .ends_with("`weft kv` are: count, delete, diff, export, get, history, import, persist, put, renew, rollback.")
         );
     }
 
