@@ -512,7 +512,7 @@ stage_install() {
   echo "$("$INSTALLED" version | sed -n 1p): $(($(stat -c %s "$INSTALLED") >> 20)) MiB"
   [ "$(readelf --sections "$INSTALLED" | grep -cE 'debug_info|symtab')" = 0 ] || die "the program is not stripped"
   local symbols
-  symbols=$(nm --quiet --defined-only "$TARGET"/release/build/aws-lc-sys-*/out/*.a)
+  symbols=$(nm --quiet --defined-only "$TARGET"/release/build/aws-lc-sys/*/out/*.a)
   [[ $symbols != *jent_* ]] || die "the program has aws-lc's jitter entropy, unlike that of cargo build (ADR 41)"
 }
 
