@@ -90,7 +90,7 @@ impl ServerCore {
         }
     }
 
-    async fn barrier_alone(&self) -> BarrierOutcome {
+    pub(crate) async fn barrier_alone(&self) -> BarrierOutcome {
         let deadline = self.clock.monotonic() + self.hold_timeout();
         loop {
             let attempt = if self.raft.status().role == RaftRole::Leader {

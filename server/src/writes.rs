@@ -128,13 +128,8 @@ impl ServerCore {
         if let Some(command) = &stamped.command {
             // Reject commands that need a newer cluster version. An older server would halt on the entry, now or after
             // a rollback.
-            if let Some(refusal) =
-                weft_catalog::version_refusal(self.state().cluster_version(), command)
-            {
-                return Ok(v1::Outcome {
-                    index: 0,
-                    result: Some(v1::outcome::Result::Refusal(refusal)),
-                });
+            if let Some(refusal) = self.version_refusal(command) {
+                return Ok(refusal);
             }
             if !command_kinds::frees_space(command) {
                 self.disk.check().map_err(WriteFailure::DiskFull)?;
@@ -181,6 +176,15 @@ impl ServerCore {
         }
     }
 
+    /// Returns the outcome for a command that needs a higher cluster version than this server has applied.
+    fn version_refusal(&self, command: &Command) -> Option<v1::Outcome> {
+        let refusal = weft_catalog::version_refusal(self.state().cluster_version(), command)?;
+        Some(v1::Outcome {
+            index: 0,
+            result: Some(v1::outcome::Result::Refusal(refusal)),
+        })
+    }
+
     fn check_permissions_are_current(&self, rights_before_index: u64) -> Result<(), WriteFailure> {
         if rights_before_index == 0 {
             return Ok(());
@@ -213,6 +217,17 @@ impl ServerCore {
         stamped: &mut v1::Stamped,
         deadline: Duration,
     ) -> Result<v1::Outcome, WriteFailure> {
+        // An older leader cannot reject a new field: it would drop the field, and apply the rest of the command.
+        if let Some(command) = &stamped.command
+            && self.version_refusal(command).is_some()
+        {
+            // Catch up first, because the upgrade may have been finalized a moment ago.
+            let caught_up = Box::pin(self.barrier_alone()).await;
+            caught_up.map_err(WriteFailure::not_proposed)?;
+            if let Some(refusal) = self.version_refusal(command) {
+                return Ok(refusal);
+            }
+        }
         if self.raft.is_leader_silent(MISSED_HEARTBEATS_MAX) {
             self.confirm_leader(deadline).await?;
         }
