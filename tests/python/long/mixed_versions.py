@@ -247,7 +247,9 @@ class Upgrade:
             await server.install(self.released, {})
         except RuntimeError as error:
             refusal = str(error)
-        is_clear = re.search(r"the cluster (to|is at) version \d+, this b", refusal)
+        # The second reason applies if the server has taken a Raft snapshot since the upgrade was finalized.
+        reasons = r"the cluster (to|is at) version \d+, this b|a record this version does not know"
+        is_clear = re.search(reasons, refusal)
         self.report.check("the release refuses a newer state", "" if is_clear else refusal or "it has started", "")
         await self.install(server, self.weft)
 
