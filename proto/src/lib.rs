@@ -28,6 +28,7 @@ mod observed_proxy;
 pub mod schema;
 pub mod service_name;
 pub mod service_scope;
+pub mod traffic;
 pub mod traffic_names;
 
 /// Records, commands and RPC services generated from `proto/weft/v1/*.proto`.

@@ -152,6 +152,7 @@ pub struct ConnectionRelay<A, B> {
 struct RelayDirection {
     waiting: BytesMut,
     has_ended: bool,
+    has_failed_to_read: bool,
     end_forwarded: bool,
     unflushed: bool,
     bytes: u64,
@@ -202,6 +203,19 @@ impl<A: RelayStream, B: RelayStream> Future for ConnectionRelay<A, B> {
             this.counter
                 .add_local(this.out.bytes - moved.0, this.back.bytes - moved.1);
             this.relay_handle.touched.set(this.relay_handle.tick.get());
+        }
+        // An error that did not come from reading came from writing to the other side.
+        let has_closed =
+            |reading: &RelayDirection, writing: &RelayDirection, written: &Poll<io::Result<()>>| {
+                reading.has_ended
+                    || reading.has_failed_to_read
+                    || (matches!(written, Poll::Ready(Err(_))) && !writing.has_failed_to_read)
+            };
+        if has_closed(&this.out, &this.back, &back) {
+            this.counter.closed_locally();
+        }
+        if has_closed(&this.back, &this.out, &out) {
+            this.counter.closed_remotely();
         }
         match (out, back) {
             (Poll::Ready(Err(_)), _) | (_, Poll::Ready(Err(_))) => {
@@ -263,7 +277,7 @@ impl RelayDirection {
             let Poll::Ready(read) = Pin::new(from).poll_read(cx, &mut buffer) else {
                 return Ok(Poll::Pending);
             };
-            read?;
+            read.inspect_err(|_| self.has_failed_to_read = true)?;
             let mut bytes = buffer.filled();
             self.has_ended = bytes.is_empty();
             self.bytes += bytes.len() as u64;

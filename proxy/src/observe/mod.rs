@@ -2,6 +2,7 @@
 
 pub mod access_log;
 pub mod called_paths;
+pub mod exchanges;
 pub mod outcome;
 pub mod request_tap;
 pub mod resource_usage;

@@ -13,9 +13,12 @@ use parking_lot::Mutex;
 use weft_base::saturating_millis;
 pub use weft_proto::duration_histogram::REQUEST_BOUNDS_MICROS;
 
+pub(crate) use self::messages::histogram;
+pub use self::messages::{decode_pairs, encode_pairs};
 use crate::egress::OutsideCalls;
 use crate::http::grpc::GrpcStatus;
 use crate::observe::called_paths::CalledPaths;
+use crate::observe::exchanges::ExchangeMetrics;
 use crate::observe::outcome::ClientOutcome;
 use crate::tunnel::ConnectionOutcome;
 
@@ -134,6 +137,7 @@ pub struct PairMetrics {
     /// Failure counts by reason ID. Covers connections that failed or closed early, and requests that the application
     /// did not respond to.
     pub reasons: BTreeMap<&'static str, u64>,
+    pub exchanges: ExchangeMetrics,
     pub requests: RequestMetrics,
     /// Responses by HTTP status.
     pub statuses: BTreeMap<u32, u64>,
@@ -164,6 +168,7 @@ impl PairMetrics {
         self.response_bytes += other.response_bytes;
         self.duration_sum = self.duration_sum.saturating_add(other.duration_sum);
         sum(&mut self.durations, &other.durations);
+        self.exchanges.add(&other.exchanges);
         self.requests.add(&other.requests);
         sum_by_key(&mut self.statuses, &other.statuses);
         sum_by_key(&mut self.grpc_calls, &other.grpc_calls);
@@ -178,14 +183,10 @@ impl PairMetrics {
     }
 
     /// Returns the change since `before`. If any counter has decreased, assumes that the counters were reset and
-    /// returns the current values. `paths` is always empty in the result.
+    /// returns the current values.
     #[must_use]
     pub fn since(&self, before: &Self) -> Self {
-        let difference = self.checked_since(before);
-        difference.unwrap_or_else(|| Self {
-            paths: CalledPaths::default(),
-            ..self.clone()
-        })
+        self.checked_since(before).unwrap_or_else(|| self.clone())
     }
 
     fn checked_since(&self, before: &Self) -> Option<Self> {
@@ -221,7 +222,8 @@ impl PairMetrics {
             } else {
                 self.last_success_millis
             },
-            paths: CalledPaths::default(),
+            exchanges: self.exchanges.checked_since(&before.exchanges)?,
+            paths: self.paths.since(&before.paths),
         })
     }
 }
@@ -480,33 +482,8 @@ impl RequestMetrics {
     /// are no requests.
     #[must_use]
     pub fn within(&self, share: f64) -> Option<Duration> {
-        let all: u64 = self.durations.iter().sum();
-        let wanted = all as f64 * share.clamp(0.0, 1.0);
-        let mut below = 0;
-        for (at, count) in self.durations.iter().enumerate() {
-            let reached = below + count;
-            if *count > 0 && reached as f64 >= wanted {
-                let bound = |at: usize| REQUEST_BOUNDS_MICROS[at] as f64;
-                let floor = if at == 0 { 0.0 } else { bound(at - 1) };
-                // The last bucket has no upper bound, so use its lower bound instead.
-                let ceiling = bound(at.min(REQUEST_BOUNDS_MICROS.len() - 1)).max(floor);
-                // Buckets above one second are wide. For the highest non-empty bucket, use the duration sum to estimate
-                // a tighter upper bound.
-                let is_narrowed = floor >= 1e6 && reached == all && self.duration_sum > 0;
-                let ceiling = if is_narrowed {
-                    let lower = (1..at).map(|at| self.durations[at] as f64 * bound(at - 1));
-                    let mean = (self.duration_sum as f64 - lower.sum::<f64>()) / *count as f64;
-                    (2.0 * mean - floor).clamp(floor, ceiling)
-                } else {
-                    ceiling
-                };
-                let part = (wanted - below as f64).max(0.0) / *count as f64;
-                let micros = floor + (ceiling - floor) * part;
-                return Some(Duration::from_micros(micros as u64));
-            }
-            below = reached;
-        }
-        None
+        weft_proto::traffic::quantile_micros(&self.durations, self.duration_sum, share)
+            .map(Duration::from_micros)
     }
 
     fn add(&mut self, other: &Self) {
@@ -593,22 +570,23 @@ mod tests {
     }
 
     #[test]
-    fn metrics_delta_omits_paths() {
+    fn metrics_delta_includes_paths_and_survives_encoding() {
         let mut telemetry = ProxyMetrics::default();
         let pair = pair(TrafficDirection::Inbound, "web");
         let mut count_request = || {
             let counts = telemetry.answered(&pair, 200, None, Duration::ZERO, (0, 0));
-            counts.paths.count("GET", "/a");
+            counts.paths.count("GET", "/a", 200, Duration::ZERO);
+            counts.exchanges.stalled_millis += 5;
             counts.clone()
         };
         let before = count_request();
         let now = count_request();
-        assert_eq!(now.paths.rows().next(), Some(("GET", "/a", 2)));
         // The second delta simulates a counter reset after a proxy restart.
         for difference in [now.since(&before), before.since(&now)] {
-            assert_eq!(difference.requests.count(), 1);
-            assert_eq!(difference.paths, CalledPaths::default());
+            assert_eq!(difference, before);
         }
+        let pairs = BTreeMap::from([(pair, now)]);
+        assert_eq!(decode_pairs(&encode_pairs(pairs.clone())), Some(pairs));
     }
 
     #[test]

@@ -402,10 +402,18 @@ fn metrics_round_trip_through_protobuf() {
         instance: "db-2-proxy".into(),
     };
     let mut paths = CalledPaths::default();
-    paths.count("GET", "/api/orders");
+    paths.count("GET", "/api/orders", 200, Duration::ZERO);
     paths.is_overflown = true;
     let counts = PairMetrics {
         statuses: [(404, 3)].into(),
+        exchanges: crate::observe::exchanges::ExchangeMetrics {
+            first_bytes: std::array::from_fn(|at| at as u64),
+            first_byte_sum_micros: 24,
+            stalled_millis: 25,
+            unanswered_writes: 26,
+            closed_by_source: 27,
+            closed_by_destination: 28,
+        },
         failovers: 21,
         plaintext_requests: 22,
         grpc_calls: [(crate::http::grpc::GrpcStatus::INTERNAL, 23)].into(),

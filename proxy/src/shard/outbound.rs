@@ -172,7 +172,7 @@ impl ProxyShard {
                     connection,
                     port,
                     local,
-                    self.recorder.byte_counter(pair),
+                    self.recorder.connection_counter(pair),
                 )
                 .await;
             match outcome.reset {

@@ -285,6 +285,7 @@ impl TunnelState {
             TunnelFrame::Fin { stream } => {
                 if let Some(slot) = self.streams.get_mut(&stream) {
                     slot.finished_in = true;
+                    slot.counter.closed_remotely();
                     slot.unanswered = None;
                     slot.wake();
                 }
@@ -292,6 +293,10 @@ impl TunnelState {
             TunnelFrame::Reset { stream, reason } => {
                 if let Some(slot) = self.streams.get_mut(&stream) {
                     slot.reset.get_or_insert(reason);
+                    // The other reasons are decisions of a proxy, not of an application.
+                    if reason == ResetReason::Reset {
+                        slot.counter.closed_remotely();
+                    }
                     slot.wake();
                 }
             }

@@ -61,6 +61,9 @@ impl ForwardedStream {
     pub fn counted_by(self, counter: ByteCounter) -> Self {
         if let Some(slot) = self.tunnel.state.borrow_mut().streams.get_mut(&self.id) {
             counter.add_local(slot.sent, slot.received);
+            if slot.finished_in {
+                counter.closed_remotely();
+            }
             slot.counter = counter;
         }
         self
@@ -121,6 +124,9 @@ impl TunnelState {
             .write_to_application(id, self.round_trip.shortest(), &mut self.out, cx)
             .and_then(|()| self.read_from_application(id, cx));
         if carried.is_err() {
+            if let Some(slot) = self.streams.get(&id) {
+                slot.counter.closed_locally();
+            }
             self.reset(id, ResetReason::Reset);
             return Poll::Ready(Some(ResetReason::Reset));
         }
@@ -293,6 +299,7 @@ impl StreamState {
             Poll::Pending => Poll::Pending,
             Poll::Ready(0) => {
                 self.finished_out = true;
+                self.counter.closed_locally();
                 wire::encode(TunnelFrame::Fin { stream: id }, out);
                 Poll::Ready(())
             }

@@ -1,5 +1,10 @@
 //! Converts metrics to and from the messages of the control protocol.
 
+use std::collections::BTreeMap;
+
+use prost::Message as _;
+use weft_proto::v1;
+
 use super::{
     MirrorMetrics, PairMetrics, ProxyMetrics, RequestMetrics, ServicePair, TrafficDirection,
     static_reason,
@@ -8,6 +13,20 @@ use crate::control;
 use crate::egress::{outside_call_messages, outside_calls};
 use crate::http::grpc::GrpcStatus;
 use crate::observe::called_paths::CalledPaths;
+use crate::observe::exchanges::ExchangeMetrics;
+
+/// Encodes the metrics of service pairs, which takes much less memory than the metrics themselves.
+#[must_use]
+pub fn encode_pairs(pairs: BTreeMap<ServicePair, PairMetrics>) -> Vec<u8> {
+    control::MetricsMessage::from(&ProxyMetrics::of_rows(pairs, BTreeMap::new())).encode_to_vec()
+}
+
+/// Decodes the result of [`encode_pairs`].
+#[must_use]
+pub fn decode_pairs(bytes: &[u8]) -> Option<BTreeMap<ServicePair, PairMetrics>> {
+    let message = control::MetricsMessage::decode(bytes).ok()?;
+    Some(ProxyMetrics::from(message).pairs)
+}
 
 impl From<&ProxyMetrics> for control::MetricsMessage {
     fn from(telemetry: &ProxyMetrics) -> Self {
@@ -49,12 +68,15 @@ impl From<&ProxyMetrics> for control::MetricsMessage {
                 paths: counts
                     .paths
                     .rows()
-                    .map(|(method, prefix, requests)| control::CalledPathMessage {
+                    .map(|(method, prefix, counts)| control::CalledPathMessage {
                         method: method.to_owned(),
                         prefix: prefix.to_owned(),
-                        requests,
+                        requests: counts.requests,
+                        counts: Some(counts.into()),
                     })
                     .collect(),
+                exchanges: (counts.exchanges != ExchangeMetrics::default())
+                    .then(|| (&counts.exchanges).into()),
                 has_more_paths: counts.paths.is_overflown,
                 last_success_millis: counts.last_success_millis,
             });
@@ -84,8 +106,8 @@ impl From<control::MetricsMessage> for ProxyMetrics {
     fn from(message: control::MetricsMessage) -> Self {
         let pairs = message.pairs.into_iter().map(|row| {
             let requests = RequestMetrics {
-                classes: array(&row.requests),
-                durations: array(&row.request_durations),
+                classes: histogram(&row.requests),
+                durations: histogram(&row.request_durations),
                 duration_sum: row.request_duration_sum,
             };
             let pair = ServicePair {
@@ -99,8 +121,12 @@ impl From<control::MetricsMessage> for ProxyMetrics {
                 instance: row.instance.into(),
             };
             let mut paths = CalledPaths::default();
-            for path in &row.paths {
-                paths.add_row(&path.method, &path.prefix, path.requests);
+            for path in row.paths {
+                let counts = v1::RouteCounts {
+                    requests: path.requests,
+                    ..path.counts.unwrap_or_default()
+                };
+                paths.add_row(&path.method, &path.prefix, &(&counts).into());
             }
             paths.is_overflown |= row.has_more_paths;
             let reasons = row.reasons.iter();
@@ -109,8 +135,9 @@ impl From<control::MetricsMessage> for ProxyMetrics {
                 closed: row.closed,
                 request_bytes: row.request_bytes,
                 response_bytes: row.response_bytes,
-                durations: array(&row.durations),
+                durations: histogram(&row.durations),
                 duration_sum: row.duration_sum,
+                exchanges: row.exchanges.unwrap_or_default().into(),
                 requests,
                 statuses: row.statuses,
                 grpc_calls: row
@@ -154,6 +181,6 @@ impl From<control::MetricsMessage> for ProxyMetrics {
 }
 
 /// Converts histogram counts from a different version of weft, which may use more or fewer buckets.
-fn array<const N: usize>(counts: &[u64]) -> [u64; N] {
+pub(crate) fn histogram<const N: usize>(counts: &[u64]) -> [u64; N] {
     std::array::from_fn(|at| counts.get(at).copied().unwrap_or_default())
 }

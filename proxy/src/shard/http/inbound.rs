@@ -272,7 +272,11 @@ impl ProxyShard {
         let counts = telemetry.count_request(pair, outcome, took);
         let is_denied = matches!(outcome.http_status, 401 | 403) && outcome.reason.is_some();
         if !is_denied {
-            request.with_view(|seen| counts.paths.count(seen.method, seen.path));
+            request.with_view(|seen| {
+                counts
+                    .paths
+                    .count(seen.method, seen.path, outcome.status(), took)
+            });
         }
         if notes.is_audited.get() {
             *counts.reasons.entry(AUDITED).or_default() += 1;

@@ -316,6 +316,7 @@ fn intention_permissions_are_checked_per_request() {
         assert_eq!((status, reason.as_str()), (403, "intention.default_deny"));
         let metrics = far.running.metrics().await;
         let paths = metrics.pairs().values().flat_map(|c| c.paths.rows());
+        let paths = paths.map(|(method, prefix, counts)| (method, prefix, counts.requests));
         assert_eq!(
             paths.collect::<Vec<_>>(),
             [("GET", "/x", 1), ("GET", "/y", 1)]

@@ -20,11 +20,12 @@ use super::context::ShardContext;
 use super::handshakes::CLOSED_WITHOUT_HELLO;
 use super::http::ParsedRequest;
 use super::{AuthenticatedCaller, RefusalCause};
-use crate::byte_counter::{ByteCounter, UncollectedBytes};
+use crate::byte_counter::{ByteCounter, UncollectedTraffic};
 use crate::config::MeshService;
 use crate::observe::access_log::AccessRecord;
 use crate::observe::access_log::line_queue::LineQueue;
 use crate::observe::access_log::logged_value::LoggedAddress;
+use crate::observe::exchanges::ExchangeMetrics;
 use crate::observe::outcome::ClientOutcome;
 use crate::observe::span::RequestSpan;
 use crate::observe::telemetry::ServicePair;
@@ -75,7 +76,7 @@ const REFUSALS_LOGGED_PER_SECOND: u32 = 20;
 pub(super) struct ShardRecorder {
     context: Rc<ShardContext>,
     telemetry: RefCell<ProxyMetrics>,
-    bytes: RefCell<BTreeMap<ServicePair, UncollectedBytes>>,
+    bytes: RefCell<BTreeMap<ServicePair, Rc<UncollectedTraffic>>>,
     /// Unix time at which the monotonic clock was at zero.
     clock_origin: Cell<Duration>,
     observed: ObservationWriter,
@@ -104,7 +105,13 @@ impl ShardRecorder {
     /// Counts a new connection, and returns the counter for its bytes.
     pub(super) fn opened(&self, pair: &ServicePair) -> ByteCounter {
         self.metrics().opened(pair);
+        self.connection_counter(pair)
+    }
+
+    /// Returns the counter for the bytes and exchanges of a connection that is forwarded as TCP.
+    pub(super) fn connection_counter(&self, pair: &ServicePair) -> ByteCounter {
         self.byte_counter(pair)
+            .with_exchanges(self.context.clock.clone())
     }
 
     pub(super) fn byte_counter(&self, pair: &ServicePair) -> ByteCounter {
@@ -114,15 +121,18 @@ impl ShardRecorder {
         ByteCounter::new(total, pair.direction == TrafficDirection::Inbound)
     }
 
-    /// Adds the bytes transferred since the last call to the metrics.
+    /// Adds the bytes and exchanges since the last call to the metrics.
     pub(super) fn collect_bytes(&self) {
+        let now = self.context.clock.monotonic();
         let mut metrics = self.metrics();
         self.bytes.borrow_mut().retain(|pair, total| {
-            let (request, response) = total.take();
-            if request > 0 || response > 0 {
+            let (request, response) = total.bytes.take();
+            let exchanges = total.exchanges.borrow_mut().take(now);
+            if request > 0 || response > 0 || exchanges != ExchangeMetrics::default() {
                 let counts = metrics.of(pair);
                 counts.request_bytes += request;
                 counts.response_bytes += response;
+                counts.exchanges.add(&exchanges);
             }
             Rc::strong_count(total) > 1
         });
