@@ -69,6 +69,8 @@ pub use self::gateway::request_routes::{
 };
 pub use self::inputs::hostnames::{HostnameAddresses, HostnameResolver};
 pub use self::inputs::pending_data::PENDING_DATA_TIMEOUT;
+pub use self::observe::archive::TrafficArchive;
+pub use self::observe::archive::storage::{DirectoryStorage, MemoryStorage, SegmentStorage};
 pub use self::observe::metrics_collector::TrafficCollector;
 pub use self::observe::observation::ReportPosition;
 pub use self::observe::server_clock::ServerClock;
@@ -82,6 +84,12 @@ pub use self::runtime::sidecar_connection::SidecarConnection;
 pub use self::runtime::sidecar_tasks::RequestedProbe;
 pub use self::runtime::visible_plan::{ProxyPermissions, visible_plan};
 use self::state::{NodeMeshState, ReconciledIndex};
+
+/// Returns the name of a gRPC status code, such as `UNAVAILABLE`.
+#[must_use]
+pub const fn grpc_status_name(code: u32) -> &'static str {
+    weft_proxy::http::grpc::GrpcStatus::new(code).name()
+}
 
 /// Maximum time that [`NodeMesh::claim_proxy`] waits for this agent to release the proxy's ports.
 const PORT_RELEASE_TIMEOUT: Duration = Duration::from_secs(5);

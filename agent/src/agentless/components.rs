@@ -32,6 +32,7 @@ use super::servers::{ServerLink, any_address};
 use super::settings::SidecarSettings;
 use crate::diagnosis::observation_reporter::{ObservationReporter, ReporterMetrics};
 use crate::diagnosis::probes::NodeProber;
+use crate::diagnosis::traffic_recorder::TrafficRecorder;
 use crate::hostnames::DnsHostnameResolver;
 use crate::role::client_role::{ClientBackend, ClientObservations, ViewStreams};
 use crate::settings::dns::response_options;
@@ -363,6 +364,7 @@ impl SidecarBase<'_> {
                 dns: self.settings.dns,
                 own_dns_name: format!("{}.node.{}", self.node.name, self.settings.domain),
             },
+            history: TrafficRecorder::new(mesh.clone(), self.clock.clone(), None),
             clock: self.clock.clone(),
             metrics: ReporterMetrics::default(),
         }

@@ -7,3 +7,4 @@ pub(crate) mod own_facts;
 pub(crate) mod probes;
 pub(crate) mod requested_findings;
 pub(crate) mod resolver_watch;
+pub(crate) mod traffic_recorder;

@@ -20,6 +20,7 @@ use weft_proto::clock::Clock;
 use weft_proto::v1;
 
 use super::probes::{NodeProber, ProbeResults};
+use super::traffic_recorder::TrafficRecorder;
 
 /// Interval between periodic reports.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
@@ -68,17 +69,18 @@ pub(crate) struct ObservationReporter {
     pub(crate) facts: Option<Arc<dyn FactSource>>,
     pub(crate) containers: ContainerStatuses,
     pub(crate) prober: NodeProber,
+    pub(crate) history: TrafficRecorder,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) metrics: ReporterMetrics,
 }
 
 impl ObservationReporter {
-    /// Sends reports whenever a server requests them, until `stop` is cancelled.
+    /// Records the traffic history, and sends reports whenever a server requests them, until `stop` is cancelled.
     pub(crate) async fn run(self, stop: CancellationToken) {
-        tokio::select! {
-            () = stop.cancelled() => {}
-            () = self.serve_demands() => {}
-        }
+        tokio::join!(
+            self.history.run(&stop),
+            stop.run_until_cancelled(self.serve_demands())
+        );
     }
 
     async fn serve_demands(&self) {
@@ -122,14 +124,19 @@ impl ObservationReporter {
             if demand.reports && self.mesh.has_new_failures(&to.position) {
                 schedule.note_failure(now);
             }
-            let mut is_due = schedule.is_due(now, &demand, has_requests);
+            to.answered.retain(|query| demand.histories.contains(query));
+            let query = demand
+                .histories
+                .iter()
+                .find(|query| !to.answered.contains(query));
+            let mut is_due = query.is_some() || schedule.is_due(now, &demand, has_requests);
             if !is_due && is_settling {
                 let index = demand.settle_index;
                 self.mesh.wait_until_applied(index).await;
                 is_due = self.mesh.has_settled_since(&to.position, index);
             }
             if is_due {
-                let has_arrived = self.send_report(to, findings).await;
+                let has_arrived = self.send_report(to, findings, query).await;
                 schedule.reported(self.clock.monotonic());
                 if !has_arrived {
                     tokio::time::sleep(RETRY_PAUSE).await;
@@ -154,8 +161,13 @@ impl ObservationReporter {
         }
     }
 
-    /// Sends a report and returns `true` if it was delivered.
-    async fn send_report(&self, to: &mut ReportReceiver, findings: &CurrentFindings) -> bool {
+    /// Sends a report and returns `true` if it was delivered. The report includes the answer to `query`.
+    async fn send_report(
+        &self,
+        to: &mut ReportReceiver,
+        findings: &CurrentFindings,
+        query: Option<&v1::HistoryQuery>,
+    ) -> bool {
         // Trigger a reconciliation to confirm that the proxies are up to date, even if nothing has changed recently.
         self.mesh.wait_until_applied(0).await;
         // Collect the probe results before the traffic, so that the reported traffic covers the time of every probe.
@@ -171,8 +183,19 @@ impl ObservationReporter {
             probes,
             closed_containers: self.containers.closed(),
             stopped_scopes: self.containers.stopped_scopes().into_iter().collect(),
+            keeps_history: true,
             ..report
         };
+        if to.position.is_initial() {
+            self.history.add_earlier_traffic(&mut report).await;
+        }
+        if let Some(query) = query {
+            report.history = Some(
+                self.history
+                    .answer(query.clone(), report.clock_ahead_millis)
+                    .await,
+            );
+        }
         // Detect clock skew here, because gossip would need a full round of probes to detect it.
         if let Some(detail) = weft_explain::clock_fault(&report) {
             let finding = weft_diagnostics::clock_finding(&self.node_name, detail);
@@ -191,13 +214,14 @@ impl ObservationReporter {
                 );
                 self.metrics.count("sent");
                 to.position = position;
+                to.answered.extend(query.cloned());
                 true
             }
             Err(error) => {
                 tracing::debug!(%error, "could not report the observations of this node");
                 self.metrics.count("failed");
                 // It is unknown which data the server received, so the next report starts from the beginning.
-                to.position = ReportPosition::default();
+                *to = ReportReceiver::new(to.clock);
                 false
             }
         }
@@ -261,6 +285,7 @@ impl CurrentFindings {
 struct ReportReceiver {
     clock: ServerClock,
     position: ReportPosition,
+    answered: Vec<v1::HistoryQuery>,
 }
 
 impl ReportReceiver {
@@ -268,6 +293,7 @@ impl ReportReceiver {
         Self {
             clock,
             position: ReportPosition::default(),
+            answered: Vec::new(),
         }
     }
 }
@@ -386,7 +412,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn reports_are_sent_only_while_requested() {
         let sink = Arc::new(ReportRecorder::default());
+        let clock = Arc::new(PausedClock(tokio::time::Instant::now()));
         let reporter = ObservationReporter {
+            history: TrafficRecorder::new(NodeMesh::new(), clock.clone(), None),
             node_name: "n1".to_owned(),
             sink: sink.clone(),
             mesh: NodeMesh::new(),
@@ -398,7 +426,7 @@ mod tests {
                 dns: None,
                 own_dns_name: String::new(),
             },
-            clock: Arc::new(PausedClock(tokio::time::Instant::now())),
+            clock,
             metrics: ReporterMetrics::default(),
         };
         let stop = CancellationToken::new();

@@ -86,10 +86,12 @@ pub enum ChangedKind {
     Acl,
     /// The mesh CA. `name` is the ID of the new root, or a revoked identity.
     Ca,
+    /// A snapshot was restored, which may have changed every record. `name` is empty.
+    Restore,
 }
 
 impl ChangedKind {
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::ConfigEntry,
         Self::Service,
         Self::Check,
@@ -97,6 +99,7 @@ impl ChangedKind {
         Self::Leader,
         Self::Acl,
         Self::Ca,
+        Self::Restore,
     ];
 
     /// Returns the name used in the HTTP API.
@@ -110,6 +113,7 @@ impl ChangedKind {
             Self::Leader => "leader",
             Self::Acl => "acl",
             Self::Ca => "ca",
+            Self::Restore => "restore",
         }
     }
 }

@@ -56,6 +56,7 @@ struct RecordedChange {
 enum ChangeContent {
     Record(RecordChange),
     Leader { server: String, term: u64 },
+    Restore,
 }
 
 impl RecentChanges {
@@ -86,6 +87,11 @@ impl RecentChanges {
                 if matches!(outcome.result, Some(v1::outcome::Result::Applied(true))) =>
             {
                 self.clear(catalog.state());
+                self.keep(
+                    stamped,
+                    std::iter::once(ChangeContent::Restore),
+                    catalog.state(),
+                );
             }
             _ => {}
         }
@@ -167,6 +173,7 @@ impl ChangeContent {
     const fn kind(&self) -> ChangedKind {
         match self {
             Self::Leader { .. } => ChangedKind::Leader,
+            Self::Restore => ChangedKind::Restore,
             Self::Record(change) => match change {
                 RecordChange::Node { .. } => ChangedKind::Node,
                 RecordChange::Service { .. } => ChangedKind::Service,
@@ -182,6 +189,7 @@ impl ChangeContent {
     fn name(&self) -> String {
         let change = match self {
             Self::Leader { server, .. } => return server.clone(),
+            Self::Restore => return String::new(),
             Self::Record(change) => change,
         };
         match change {
@@ -249,7 +257,7 @@ impl ChangeContent {
                 let rows = [before, after].into_iter().flatten();
                 rows.map(|row| row.json().len() * CONFIG_ENTRY_COPIES).sum()
             }
-            Self::Record(_) | Self::Leader { .. } => 0_usize,
+            Self::Record(_) | Self::Leader { .. } | Self::Restore => 0_usize,
         };
         records + CHANGE_OVERHEAD_BYTES
     }

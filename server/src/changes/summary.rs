@@ -13,6 +13,7 @@ use super::{ChangeContent, RecordedChange};
 
 /// Maximum length of a check's output in a sentence, in characters.
 const OUTPUT_CHARS_MAX: usize = 200;
+const VERSION_CHARS_MAX: usize = 64;
 
 /// Formats a change.
 pub(super) fn describe(change: &RecordedChange) -> CatalogChange {
@@ -21,6 +22,7 @@ pub(super) fn describe(change: &RecordedChange) -> CatalogChange {
             summary: format!("{server} became the leader (term {term})"),
             ..ChangeText::default()
         },
+        ChangeContent::Restore => sentence("a snapshot was restored".to_owned()),
         ChangeContent::Record(record) => describe_record(record),
     };
     CatalogChange {
@@ -63,7 +65,16 @@ fn describe_record(change: &RecordChange) -> ChangeText {
             let service = after.as_ref().or(before.as_ref());
             let id = service.map_or("", |service| service.id.as_str());
             let versions = versions(before.as_deref(), after.as_deref(), records::service);
-            versions.summarized(&format!("{id} on {node}"), node.clone())
+            let mut text = versions.summarized(&format!("{id} on {node}"), node.clone());
+            let added = after.as_ref().filter(|_| before.is_none());
+            if let Some(version) = added.and_then(|service| service.meta.get("version")) {
+                text.summary = format!(
+                    "{} with version {}",
+                    text.summary,
+                    shortened(version, VERSION_CHARS_MAX)
+                );
+            }
+            text
         }
         RecordChange::Check { before, after } => {
             let check = after.as_ref().or(before.as_ref());

@@ -61,6 +61,7 @@ pub(crate) fn outdated_reports(replies: &[ServerReply]) -> Vec<Vec<v1::OutdatedR
 pub(crate) fn combine_replies(replies: Vec<ServerReply>, now_millis: u64) -> ClusterObservations {
     let mut nodes: BTreeMap<String, (u64, v1::NodeReport)> = BTreeMap::new();
     let mut traffic = TrafficSum::default();
+    let mut instances = Vec::new();
     let mut unreachable = Vec::new();
     for ServerReply { server, reply } in replies {
         let mut reply = match reply {
@@ -78,6 +79,7 @@ pub(crate) fn combine_replies(replies: Vec<ServerReply>, now_millis: u64) -> Clu
                 nodes.insert(key, (age, report));
             }
         }
+        instances.append(&mut reply.instances);
         for series in reply.calls {
             traffic.add_series(series);
         }
@@ -86,6 +88,7 @@ pub(crate) fn combine_replies(replies: Vec<ServerReply>, now_millis: u64) -> Clu
         reports: nodes.into_values().map(|(_, report)| report).collect(),
         calls: traffic.into_series(CALLS_MAX, usize::MAX),
         now_millis,
+        instances,
     };
     ClusterObservations { reply, unreachable }
 }
@@ -122,6 +125,7 @@ mod tests {
                 reports: reports.collect(),
                 calls: vec![calls],
                 now_millis: now,
+                instances: Vec::new(),
             }),
         }
     }

@@ -18,6 +18,10 @@ use super::{OBSERVATION_LIFETIME, ObservationRefusal};
 const TAPS_MAX: usize = 16;
 /// Maximum number of concurrent probes. At the limit, a new probe replaces the oldest, which has usually finished.
 const PROBES_MAX: usize = 32;
+/// Maximum number of concurrent history queries. At the limit, a new query replaces the oldest.
+const HISTORIES_MAX: usize = 16;
+/// Time for which a history query stays active after it was last repeated.
+const HISTORY_LIFETIME: Duration = Duration::from_secs(12);
 const PROBE_LIFETIME: Duration = Duration::from_secs(10);
 
 /// Tracks the observations that recent queries have requested from agents.
@@ -39,15 +43,29 @@ struct QueryNeeds {
     taps: BTreeMap<String, (v1::RequestTap, Duration)>,
     /// Active probes, oldest first.
     probes: Vec<(v1::ProbeRequest, Duration)>,
+    /// Active history queries, oldest first.
+    histories: Vec<(v1::HistoryQuery, Duration)>,
 }
 
 impl QueryNeeds {
     fn remove_expired(&mut self, now: Duration) {
         self.taps.retain(|_, (_, until)| *until > now);
         self.probes.retain(|(_, until)| *until > now);
+        self.histories.retain(|(_, until)| *until > now);
         if self.settle_until <= now {
             self.settle_index = 0;
         }
+    }
+
+    fn renew_history(&mut self, query: &v1::HistoryQuery, until: Duration) {
+        if let Some(known) = self.histories.iter_mut().find(|(known, _)| known == query) {
+            known.1 = until;
+            return;
+        }
+        if self.histories.len() >= HISTORIES_MAX {
+            self.histories.remove(0);
+        }
+        self.histories.push((query.clone(), until));
     }
 
     /// Returns the demand without the server time, or `None` if there was no recent query.
@@ -58,6 +76,11 @@ impl QueryNeeds {
             settle_index: self.settle_index,
             taps: self.taps.values().map(|(tap, _)| tap.clone()).collect(),
             probes: self.probes.iter().map(|(probe, _)| probe.clone()).collect(),
+            histories: self
+                .histories
+                .iter()
+                .map(|(query, _)| query.clone())
+                .collect(),
         })
     }
 }
@@ -92,6 +115,9 @@ impl DemandTracker {
                 needs.probes.remove(0);
             }
             needs.probes.push((probe.clone(), now + PROBE_LIFETIME));
+        }
+        if let Some(history) = &query.history {
+            needs.renew_history(history, now + HISTORY_LIFETIME);
         }
         if query.settle_index > 0 && query.settle_index >= needs.settle_index {
             needs.settle_index = query.settle_index;

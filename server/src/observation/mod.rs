@@ -10,6 +10,8 @@
 
 mod combine;
 mod demand;
+mod histories;
+mod instances;
 mod metrics;
 mod node_report;
 mod reply;

@@ -8,10 +8,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
+use weft_proto::traffic::STEP_SECONDS;
 use weft_proto::v1;
 
 use super::OBSERVATION_LIFETIME;
-use super::traffic::{STEP_SECONDS, STEPS_KEPT};
+use super::traffic::STEPS_KEPT;
 
 /// Minimum number of traffic steps retained under memory pressure: one minute plus the current step.
 const STEPS_KEPT_MIN: usize = 5;

@@ -9,6 +9,7 @@ use prost::Message as _;
 use weft_catalog::{CatalogState, ReadTrace};
 use weft_proto::v1;
 
+use super::instances::InstanceTraffic;
 use super::metrics::ObservationMetrics;
 use super::store::{SelectedNode, SelectedReports};
 use super::subsets::SubsetDirectory;
@@ -22,6 +23,8 @@ const PAIRS_MAX: usize = 1_000;
 /// Maximum total size of the reports in a reply. Reports that do not fit are omitted, as if their nodes had not
 /// reported.
 const REPORTS_BYTES_MAX: usize = 9 << 20;
+/// Maximum size of the traffic by instance in a reply.
+const INSTANCES_BYTES_MAX: usize = 2 << 20;
 /// Maximum size of a reply; servers accept messages of 16 MiB.
 const REPLY_BYTES_MAX: usize = 15 << 20;
 
@@ -35,20 +38,38 @@ pub(crate) fn build_reply(
     let trace = ReadTrace::off();
     let mut subsets = SubsetDirectory::new(state.read(&trace));
     let mut traffic = TrafficSum::default();
-    let about = query.traffic.as_ref();
-    let service = about.map_or("", |traffic| traffic.service.as_str());
+    let mut instances = InstanceTraffic::default();
+    let of_history = query.history.as_ref().map(|history| &*history.service);
+    let service = of_history
+        .or(query.traffic.as_ref().map(|traffic| &*traffic.service))
+        .unwrap_or_default();
     let mut reports = Vec::with_capacity(selected.nodes.len());
     for node in selected.nodes {
         let name = &node.report.node_name;
-        // Decoding cannot fail, because this server encoded the steps itself.
-        let steps = node.steps.iter();
-        let steps = steps.filter_map(|step| v1::TrafficStep::decode(step.clone()).ok());
+        let mut steps = selected_steps(&node, query, service);
+        let mut report = requested_parts(&node, query);
+        if query.history.is_some() {
+            report.refusals = steps
+                .iter_mut()
+                .flat_map(|step| std::mem::take(&mut step.samples))
+                .collect();
+            report.history = node
+                .history
+                .as_ref()
+                .map(|history| recorded_steps(history.oldest_millis, &steps));
+        }
+        if let Some(first) = query.instances_from_step {
+            let steps = steps.iter().filter(|step| step.number >= first);
+            let counts =
+                steps.flat_map(|step| step.calls.iter().map(|counts| (step.number, counts)));
+            instances.add_node(name, counts, &mut subsets);
+        }
         for step in steps {
-            traffic.add_step(step, service, |proxy, destination| {
+            traffic.add_step(step, |proxy, destination| {
                 subsets.subset_of(name, proxy, destination)
             });
         }
-        reports.push(requested_parts(&node, query));
+        reports.push(report);
     }
     keep_newest(&mut reports, refusals_of);
     keep_newest(&mut reports, tapped_of);
@@ -63,11 +84,53 @@ pub(crate) fn build_reply(
             false
         }
     });
-    let calls_bytes_max = REPLY_BYTES_MAX - (REPORTS_BYTES_MAX - left);
+    let calls_bytes_max = REPLY_BYTES_MAX - INSTANCES_BYTES_MAX - (REPORTS_BYTES_MAX - left);
     v1::ObserveReply {
+        instances: instances.into_series(INSTANCES_BYTES_MAX),
         reports,
         calls: traffic.into_series(CALLS_MAX, calls_bytes_max),
         now_millis: selected.now_millis,
+    }
+}
+
+/// Decodes a node's steps. If `service` is not empty, only the calls from or to that service are kept.
+fn selected_steps(
+    node: &SelectedNode,
+    query: &v1::ObserveRequest,
+    service: &str,
+) -> Vec<v1::TrafficStep> {
+    let encoded = node
+        .history
+        .as_ref()
+        .map_or(&node.steps, |history| &history.steps);
+    // Decoding cannot fail, because this server encoded the steps itself.
+    let steps = encoded
+        .iter()
+        .filter_map(|step| v1::TrafficStep::decode(step.clone()).ok());
+    let mut steps = Vec::from_iter(steps);
+    let is_selected = |name: &str| service.is_empty() || name.eq_ignore_ascii_case(service);
+    for step in &mut steps {
+        step.calls
+            .retain(|counts| is_selected(&counts.source) || is_selected(&counts.destination));
+        if !query.routes {
+            step.calls
+                .iter_mut()
+                .for_each(|counts| counts.routes.clear());
+        }
+    }
+    steps
+}
+
+/// Describes which steps a node has recorded, without their traffic.
+fn recorded_steps(oldest_millis: u64, steps: &[v1::TrafficStep]) -> v1::NodeHistory {
+    let steps = steps.iter().map(|step| v1::TrafficStep {
+        number: step.number,
+        ..v1::TrafficStep::default()
+    });
+    v1::NodeHistory {
+        query: None,
+        oldest_millis,
+        steps: steps.collect(),
     }
 }
 
@@ -126,6 +189,8 @@ fn requested_parts(node: &SelectedNode, query: &v1::ObserveRequest) -> v1::NodeR
             .collect(),
         are_findings_pending: report.are_findings_pending,
         clock_ahead_millis: report.clock_ahead_millis,
+        history: None,
+        keeps_history: report.keeps_history,
     }
 }
 
@@ -177,6 +242,29 @@ mod tests {
             refusals: times.map(request).collect(),
             ..v1::NodeReport::default()
         }
+    }
+
+    #[test]
+    fn traffic_can_be_filtered_by_service() {
+        let calls = [("web", "db"), ("api", "web"), ("api", "db")].map(|(source, destination)| {
+            v1::CallCounts {
+                source: source.to_owned(),
+                destination: destination.to_owned(),
+                ..v1::CallCounts::default()
+            }
+        });
+        let step = v1::TrafficStep {
+            calls: calls.to_vec(),
+            ..v1::TrafficStep::default()
+        };
+        let node = SelectedNode {
+            report: std::sync::Arc::default(),
+            steps: vec![step.encode_to_vec().into()],
+            tapped: Vec::new(),
+            history: None,
+        };
+        let steps = selected_steps(&node, &v1::ObserveRequest::default(), "Web");
+        assert_eq!(steps[0].calls, calls[..2]);
     }
 
     #[test]

@@ -12,6 +12,7 @@ use weft_proto::clock::Clock;
 use weft_proto::v1;
 
 use super::demand::DemandTracker;
+use super::histories::{StoredHistories, StoredHistory};
 use super::metrics::ObservationMetrics;
 use super::node_report::{EncodedReport, ReportArrival, StoredReport};
 use super::{OBSERVATION_LIFETIME, ObservationRefusal};
@@ -41,6 +42,7 @@ struct StoredReports {
     /// Sequence number of the next tapped request.
     sequence: u64,
     positions: VecDeque<TapPosition>,
+    histories: StoredHistories,
 }
 
 /// The position up to which a reply included a tap's requests. The next query identifies that reply by its timestamp.
@@ -62,6 +64,8 @@ pub(super) struct SelectedNode {
     /// Encoded [`v1::TrafficStep`]s.
     pub(super) steps: Vec<Bytes>,
     pub(super) tapped: Vec<Arc<v1::ObservedRequest>>,
+    /// The node's answer to the history query, if it has arrived.
+    pub(super) history: Option<Arc<StoredHistory>>,
 }
 
 impl ObservationStore {
@@ -93,8 +97,14 @@ impl ObservationStore {
         stored
     }
 
-    fn store(&self, report: v1::NodeReport) -> Result<v1::ReportReply, ObservationRefusal> {
+    fn active_histories(&self) -> Vec<v1::HistoryQuery> {
+        self.demand.current().unwrap_or_default().histories
+    }
+
+    fn store(&self, mut report: v1::NodeReport) -> Result<v1::ReportReply, ObservationRefusal> {
         let key = report.node_name.to_ascii_lowercase();
+        let history = report.history.take().map(StoredHistory::new);
+        let active = self.active_histories();
         let next = EncodedReport::new(report);
         let mut stored = self.stored.lock();
         let at = ReportArrival {
@@ -115,8 +125,14 @@ impl ObservationStore {
             return Err(ObservationRefusal::OutOfMemory(node.size_bytes));
         }
         stored.size_bytes += node.size_bytes;
+        if history.is_some_and(|history| !stored.histories.insert(&key, history, &active)) {
+            self.metrics.reported("omitted");
+        }
         stored.nodes.insert(key, node);
-        self.metrics.stored(stored.nodes.len(), stored.size_bytes);
+        self.metrics.stored(
+            stored.nodes.len(),
+            stored.size_bytes + stored.histories.size_bytes,
+        );
         Ok(v1::ReportReply { wants_complete })
     }
 
@@ -136,7 +152,11 @@ impl ObservationStore {
             stored.remember_position(&tap.id, query.now_millis);
             (tap.id.as_str(), after)
         });
-        let nodes = stored.nodes.values().map(|node| SelectedNode {
+        let nodes = stored.nodes.iter().map(|(key, node)| SelectedNode {
+            history: query
+                .history
+                .as_ref()
+                .and_then(|query| stored.histories.get(key, query)),
             report: node.report.clone(),
             steps: selected_steps(node, query.traffic.as_ref()),
             tapped: after.map_or_else(Vec::new, |(tap, first)| selected_requests(node, tap, first)),
@@ -150,8 +170,10 @@ impl ObservationStore {
     /// Expires the demand and any reports that were not renewed. Must be called every second.
     pub(crate) fn refresh(&self) {
         let is_active = self.demand.refresh();
+        let histories = self.active_histories();
         let mut stored = self.stored.lock();
         if is_active {
+            stored.histories.retain(&histories);
             stored.remove_expired(self.clock.monotonic());
         } else {
             *stored = StoredReports {
@@ -159,7 +181,10 @@ impl ObservationStore {
                 ..StoredReports::default()
             };
         }
-        self.metrics.stored(stored.nodes.len(), stored.size_bytes);
+        self.metrics.stored(
+            stored.nodes.len(),
+            stored.size_bytes + stored.histories.size_bytes,
+        );
     }
 }
 

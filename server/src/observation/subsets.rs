@@ -40,6 +40,21 @@ impl<'a> SubsetDirectory<'a> {
         subset
     }
 
+    /// Returns the ID and the `Meta.version` of the instance behind a proxy. If the proxy is no longer registered, the ID
+    /// is derived from the proxy's ID.
+    pub(super) fn instance_of(&self, node: &str, proxy: &str) -> (String, Option<String>) {
+        let row = |id: &str| self.reader.instance_health(node, id).rows;
+        let registration =
+            row(proxy).and_then(|row| ProxyRegistration::from_service(row.service).ok());
+        let id = registration
+            .map(|registration| registration.destination_id)
+            .filter(|id| !id.is_empty());
+        let id = id.unwrap_or_else(|| proxy.trim_end_matches("-sidecar-proxy").to_owned());
+        let mut rows = [row(&id), row(proxy)].into_iter().flatten();
+        let version = rows.find_map(|row| row.service.meta.get("version").cloned());
+        (id, version)
+    }
+
     fn find(&mut self, node: &str, proxy: &str, service: &str) -> Option<String> {
         let proxy = self.reader.instance_health(node, proxy).rows?;
         let registration = ProxyRegistration::from_service(proxy.service).ok();

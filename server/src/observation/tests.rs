@@ -67,6 +67,7 @@ impl ObservationFixture {
 fn report(node: &str, steps: &[(u64, u64)]) -> v1::NodeReport {
     let steps = steps.iter().map(|(number, requests)| v1::TrafficStep {
         number: *number,
+        samples: Vec::new(),
         calls: vec![v1::CallCounts {
             outbound: true,
             source: "web".to_owned(),

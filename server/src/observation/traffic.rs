@@ -10,19 +10,10 @@ use std::ops::Range;
 use prost::Message as _;
 use weft_proto::v1;
 
-/// Duration of one step (time bucket) of a traffic series.
-pub(super) const STEP_SECONDS: u64 = 15;
 /// Number of steps to retain: 15 minutes plus the current step.
 pub(super) const STEPS_KEPT: u64 = 61;
 /// Maximum number of service pairs with separate series. The remaining pairs are merged into an overflow series.
 pub(super) const CALLS_MAX: usize = 5_000;
-/// Maximum number of duration buckets. Proxies use fewer than this.
-const DURATION_BUCKETS_MAX: usize = 32;
-/// Maximum number of distinct reason ids in a step. Additional reasons are counted as `other`.
-const REASONS_MAX: usize = 32;
-const OTHER_REASONS: &str = "other";
-/// Range of valid three-digit HTTP status codes.
-const STATUSES: Range<u32> = 100..1_000;
 
 /// Accumulator for traffic series.
 #[derive(Default)]
@@ -49,19 +40,14 @@ struct CallRank {
 }
 
 impl TrafficSum {
-    /// Adds one step of a node's traffic. If `service` is not empty, only calls from or to that service are added.
-    /// `subset_of` maps a proxy's registration id and the destination service to a subset.
+    /// Adds one step of a node's traffic. `subset_of` maps a proxy's registration id and the destination service to a
+    /// subset.
     pub(super) fn add_step(
         &mut self,
         step: v1::TrafficStep,
-        service: &str,
         mut subset_of: impl FnMut(&str, &str) -> String,
     ) {
-        let matches_service = |name: &str| service.is_empty() || name.eq_ignore_ascii_case(service);
         for counts in step.calls {
-            if !matches_service(&counts.source) && !matches_service(&counts.destination) {
-                continue;
-            }
             let has_subset = !counts.outbound && !counts.destination.is_empty();
             let subset = if has_subset {
                 subset_of(&counts.instance, &counts.destination)
@@ -89,14 +75,14 @@ impl TrafficSum {
         let steps = self.calls.entry(key).or_default();
         for step in series.steps {
             if let Some(counts) = &step.counts {
-                add_counts(steps.entry(step.number).or_default(), counts);
+                steps.entry(step.number).or_default().add(counts);
             }
         }
     }
 
     fn add(&mut self, key: SeriesKey, step: u64, counts: &v1::CallCounts) {
         let steps = self.calls.entry(key).or_default();
-        add_counts(steps.entry(step).or_default(), counts);
+        steps.entry(step).or_default().add(counts);
     }
 
     /// Returns all series, sorted by source and destination.
@@ -151,6 +137,7 @@ impl TrafficSum {
                     counts: Some(counts),
                 })
                 .collect(),
+            ..v1::CallSeries::default()
         });
         let mut series: Vec<_> = series.collect();
         series.sort_by(|one, other| sort_key(one).cmp(&sort_key(other)));
@@ -193,43 +180,6 @@ fn ranked_calls(series: &[v1::CallSeries]) -> Vec<CallRank> {
     calls.collect()
 }
 
-/// Adds the counters of `counts` to `sum`, ignoring the name fields.
-fn add_counts(sum: &mut v1::CallCounts, counts: &v1::CallCounts) {
-    for (sum, count) in [
-        (&mut sum.requests, counts.requests),
-        (&mut sum.failures, counts.failures),
-        (&mut sum.refusals, counts.refusals),
-        (&mut sum.retries, counts.retries),
-        (&mut sum.bytes, counts.bytes),
-        (&mut sum.client_errors, counts.client_errors),
-        (&mut sum.duration_sum_micros, counts.duration_sum_micros),
-    ] {
-        *sum = sum.saturating_add(count);
-    }
-    sum.last_success_millis = sum.last_success_millis.max(counts.last_success_millis);
-    let buckets = counts.durations.len().min(DURATION_BUCKETS_MAX);
-    if sum.durations.len() < buckets {
-        sum.durations.resize(buckets, 0);
-    }
-    for (sum, count) in sum.durations.iter_mut().zip(&counts.durations) {
-        *sum = sum.saturating_add(*count);
-    }
-    for (status, count) in counts.statuses.range(STATUSES) {
-        let sum = sum.statuses.entry(*status).or_default();
-        *sum = sum.saturating_add(*count);
-    }
-    for (reason, count) in &counts.reasons {
-        let is_known = sum.reasons.contains_key(reason);
-        let reason = if is_known || sum.reasons.len() < REASONS_MAX {
-            reason.clone()
-        } else {
-            OTHER_REASONS.to_owned()
-        };
-        let sum = sum.reasons.entry(reason).or_default();
-        *sum = sum.saturating_add(*count);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -259,7 +209,11 @@ mod tests {
     }
 
     fn step(number: u64, calls: Vec<v1::CallCounts>) -> v1::TrafficStep {
-        v1::TrafficStep { number, calls }
+        v1::TrafficStep {
+            number,
+            calls,
+            samples: Vec::new(),
+        }
     }
 
     /// Maps the proxy `db-2` to subset `v2`, and all other proxies to `v1`.
@@ -292,9 +246,9 @@ mod tests {
             counts("web", "db", "db-1", 8, 0),
             counts("web", "db", "db-2", 3, 2),
         ];
-        sum.add_step(step(7, calls), "", subset);
-        sum.add_step(step(7, vec![counts("web", "db", "-", 5, 1)]), "", subset);
-        sum.add_step(step(8, vec![counts("web", "db", "-", 1, 0)]), "", subset);
+        sum.add_step(step(7, calls), subset);
+        sum.add_step(step(7, vec![counts("web", "db", "-", 5, 1)]), subset);
+        sum.add_step(step(8, vec![counts("web", "db", "-", 1, 0)]), subset);
         let series = sum.into_series(CALLS_MAX, usize::MAX);
         assert_eq!(
             lines(&series),
@@ -311,18 +265,6 @@ mod tests {
     }
 
     #[test]
-    fn traffic_can_be_filtered_by_service() {
-        let mut sum = TrafficSum::default();
-        let pairs = [("web", "db"), ("api", "web"), ("api", "db")];
-        let calls = pairs.map(|(source, destination)| counts(source, destination, "-", 1, 0));
-        sum.add_step(step(1, calls.to_vec()), "Web", subset);
-        assert_eq!(
-            lines(&sum.into_series(CALLS_MAX, usize::MAX)),
-            ["api>web out  1:1/0", "web>db out  1:1/0"]
-        );
-    }
-
-    #[test]
     fn least_busy_pairs_are_merged_into_overflow_series() {
         let mut sum = TrafficSum::default();
         let calls = vec![
@@ -335,7 +277,7 @@ mod tests {
             // This is a proxy's own overflow series.
             counts("", "", "-", 900, 0),
         ];
-        sum.add_step(step(1, calls), "", subset);
+        sum.add_step(step(1, calls), subset);
         let series = sum.into_series(2, usize::MAX);
         let expected = [
             "a>busy in v1 1:90/0",
@@ -377,11 +319,11 @@ mod tests {
             requests: u64::MAX,
             ..v1::CallCounts::default()
         };
-        add_counts(&mut sum, &counts);
-        add_counts(&mut sum, &counts);
+        sum.add(&counts);
+        sum.add(&counts);
         assert_eq!(sum.requests, u64::MAX);
-        assert_eq!(sum.durations.len(), DURATION_BUCKETS_MAX);
-        assert_eq!(sum.reasons.len(), REASONS_MAX + 1);
+        assert_eq!(sum.durations.len(), 32);
+        assert_eq!(sum.reasons.len(), 33);
         assert_eq!(sum.reasons.values().sum::<u64>(), 200);
     }
 }

@@ -1,21 +1,24 @@
 //! Stores the last 15 minutes of traffic between services: connections, requests, errors and latencies.
 //!
-//! Metrics are kept in 5-second intervals, up to a size limit. The caller fetches telemetry from the proxies. Instances
-//! are not aggregated here.
+//! Metrics are kept in compressed 5-second intervals, up to a size limit. The caller fetches telemetry from the proxies.
+//! Instances are not aggregated here. [`super::archive`] keeps older traffic.
 
-use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use weft_proto::traffic_names::CLIENTS;
-use weft_proxy::observe::telemetry::{PairMetrics, ProxyMetrics, ServicePair};
+use weft_proxy::observe::telemetry::{
+    PairMetrics, ProxyMetrics, ServicePair, decode_pairs, encode_pairs,
+};
+
+use super::compression::{compress, decompress};
 
 /// Length of an interval.
 pub(crate) const INTERVAL_LENGTH: Duration = Duration::from_secs(5);
 /// Retention period. Older intervals are dropped.
 pub(crate) const RETENTION: Duration = Duration::from_mins(15);
-/// Maximum total number of rows across all intervals. Above this limit, the oldest intervals are dropped early.
-const ROWS_MAX: usize = 10_000;
+/// Maximum total size of all intervals. Above this limit, the oldest intervals are dropped early.
+const INTERVALS_BYTES_MAX: usize = 3 << 20;
 
 /// Traffic metrics by time interval.
 #[derive(Default)]
@@ -23,20 +26,31 @@ pub(crate) struct TrafficHistory {
     /// End time of the last interval, and the cumulative counters at that time.
     sum: Option<(Duration, BTreeMap<ServicePair, PairMetrics>)>,
     marks: VecDeque<TrafficInterval>,
-    rows: usize,
+    size_bytes: usize,
 }
 
 struct TrafficInterval {
     from: Duration,
     until: Duration,
-    pairs: Vec<(ServicePair, PairMetrics)>,
+    compressed: Box<[u8]>,
 }
 
 /// Traffic between two monotonic timestamps.
-pub(crate) struct CountedInterval<'a> {
+pub(crate) struct CountedInterval {
     pub(crate) from: Duration,
     pub(crate) until: Duration,
-    pub(crate) pairs: Cow<'a, [(ServicePair, PairMetrics)]>,
+    pub(crate) pairs: BTreeMap<ServicePair, PairMetrics>,
+}
+
+impl TrafficInterval {
+    fn counted(&self) -> CountedInterval {
+        let pairs = decompress(&self.compressed).and_then(|bytes| decode_pairs(&bytes));
+        CountedInterval {
+            from: self.from,
+            until: self.until,
+            pairs: pairs.unwrap_or_default(),
+        }
+    }
 }
 
 impl TrafficHistory {
@@ -48,23 +62,23 @@ impl TrafficHistory {
 
     /// Ends the current interval and records the traffic counted since the previous interval ended.
     pub(crate) fn end_interval(&mut self, now: Duration, telemetry: &ProxyMetrics) {
-        // Omit the per-path counters, which are not part of the history and are larger than the other counters.
         let sum = since(&BTreeMap::new(), telemetry).collect();
         let Some((from, before)) = self.sum.replace((now, sum)) else {
             return;
         };
-        let pairs: Vec<_> = since(&before, telemetry).collect();
-        self.rows += pairs.len();
+        let compressed: Box<[u8]> =
+            compress(&encode_pairs(since(&before, telemetry).collect())).into();
+        self.size_bytes += compressed.len();
         self.marks.push_back(TrafficInterval {
             from,
             until: now,
-            pairs,
+            compressed,
         });
         let horizon = now.saturating_sub(RETENTION);
         while let Some(oldest) = self.marks.front()
-            && (oldest.until < horizon || self.rows > ROWS_MAX)
+            && (oldest.until < horizon || self.size_bytes > INTERVALS_BYTES_MAX)
         {
-            self.rows -= oldest.pairs.len();
+            self.size_bytes -= oldest.compressed.len();
             self.marks.pop_front();
         }
     }
@@ -87,24 +101,24 @@ impl TrafficHistory {
         first.or_else(|| self.last_mark())
     }
 
-    /// Returns all intervals, oldest first, followed by the current open interval. `telemetry` holds the counters as of
+    /// Returns the finished intervals that end after `after`, oldest first.
+    pub(crate) fn finished_after(&self, after: Duration) -> impl Iterator<Item = CountedInterval> {
+        let marks = self.marks.iter().filter(move |mark| mark.until > after);
+        marks.map(TrafficInterval::counted)
+    }
+
+    /// Returns the open interval, or `None` if no baseline has been recorded yet. `telemetry` holds the counters as of
     /// `now`.
-    pub(crate) fn intervals<'a>(
-        &'a self,
+    pub(crate) fn open_interval(
+        &self,
         now: Duration,
-        telemetry: &'a ProxyMetrics,
-    ) -> impl Iterator<Item = CountedInterval<'a>> {
-        let marks = self.marks.iter().map(|mark| CountedInterval {
-            from: mark.from,
-            until: mark.until,
-            pairs: Cow::Borrowed(mark.pairs.as_slice()),
-        });
-        let latest = self.sum.iter().map(move |(from, before)| CountedInterval {
+        telemetry: &ProxyMetrics,
+    ) -> Option<CountedInterval> {
+        self.sum.as_ref().map(|(from, before)| CountedInterval {
             from: *from,
             until: now,
             pairs: since(before, telemetry).collect(),
-        });
-        marks.chain(latest)
+        })
     }
 
     /// Returns the period actually covered and the traffic during approximately the last `window`. `telemetry` holds
@@ -127,8 +141,8 @@ impl TrafficHistory {
                 break;
             }
             from = mark.from;
-            for (pair, counts) in &mark.pairs {
-                sums.entry(pair.clone()).or_default().add(counts);
+            for (pair, counts) in mark.counted().pairs {
+                sums.entry(pair).or_default().add(&counts);
             }
         }
         sums.retain(|pair, _| &*pair.source != CLIENTS);
@@ -226,28 +240,43 @@ mod tests {
         history.end_interval(Duration::ZERO, &telemetry);
         telemetry.handshake_failed(&"edge".into(), "tls.not_tls");
         history.end_interval(INTERVAL_LENGTH, &telemetry);
-        let intervals: Vec<_> = history.intervals(INTERVAL_LENGTH * 2, &telemetry).collect();
-        assert_eq!(
-            intervals[0].pairs[0].0,
-            ServicePair::of_clients(&"edge".into())
+        let finished = history.finished_after(Duration::ZERO).next().unwrap();
+        assert!(
+            finished
+                .pairs
+                .contains_key(&ServicePair::of_clients(&"edge".into()))
         );
-        assert!(intervals[1].pairs.is_empty());
+        let open = history
+            .open_interval(INTERVAL_LENGTH * 2, &telemetry)
+            .unwrap();
+        assert!(open.pairs.is_empty());
     }
 
     #[test]
-    fn oldest_intervals_are_dropped_when_row_limit_is_exceeded() {
+    fn oldest_intervals_are_dropped_when_size_limit_is_exceeded() {
+        use rand::{RngExt as _, SeedableRng as _};
+
+        let mut rng = rand::rngs::StdRng::seed_from_u64(1);
         let mut history = TrafficHistory::default();
-        let mut telemetry = ProxyMetrics::default();
-        for moment in 0..10 {
-            for n in 0..3_000 {
-                let pair = ServicePair {
-                    source: format!("web-{n}").into(),
+        for moment in 0..12 {
+            let mut telemetry = ProxyMetrics::default();
+            for _ in 0..1_000 {
+                // Random names do not compress.
+                let name: String = (0..40)
+                    .map(|_| format!("{:x}", rng.random::<u64>()))
+                    .collect();
+                telemetry.opened(&ServicePair {
+                    source: name.into(),
                     ..pair()
-                };
-                telemetry.opened(&pair);
+                });
             }
             history.end_interval(Duration::from_secs(5 * moment), &telemetry);
         }
-        assert_eq!((history.marks.len(), history.rows), (3, 9_000));
+        assert!(
+            (5..11).contains(&history.marks.len()),
+            "{}",
+            history.marks.len()
+        );
+        assert!(history.size_bytes <= INTERVALS_BYTES_MAX);
     }
 }

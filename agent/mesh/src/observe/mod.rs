@@ -1,6 +1,8 @@
 //! Observability for the proxies: status, metrics, traffic, access logs and traces.
 
 pub(crate) mod access_log;
+pub(crate) mod archive;
+mod compression;
 pub(crate) mod history;
 pub(crate) mod metrics;
 pub(crate) mod metrics_collector;

@@ -49,6 +49,12 @@ pub struct ReportPosition {
 }
 
 impl ReportPosition {
+    /// Returns `true` if the server has received no traffic yet.
+    #[must_use]
+    pub const fn is_initial(&self) -> bool {
+        self.first_step == 0
+    }
+
     /// Returns `true` if the server has been informed that all proxies on this node have applied all changes up to
     /// `index`.
     #[must_use]
@@ -219,6 +225,38 @@ impl NodeMesh {
         (report, next)
     }
 
+    /// Returns the traffic that was counted after the monotonic time `after`, in steps of this machine's clock, and the
+    /// value of `after` for the next call. The newest step is only included if `includes_open_step` is set, and the next
+    /// call then returns the rest of that step.
+    pub fn traffic_to_archive(
+        &self,
+        clock: &dyn Clock,
+        after: Duration,
+        includes_open_step: bool,
+    ) -> (Vec<v1::TrafficStep>, Duration) {
+        let now = clock.wall().get();
+        let own_clock = ServerClock::new(now, clock.monotonic());
+        let observed = &self.state.observed;
+        let (mut steps, end) = {
+            let telemetry = observed.telemetry.lock();
+            let history = observed.history.lock();
+            traffic_steps::steps_after(&history, &telemetry, own_clock, after, includes_open_step)
+        };
+        traffic_steps::keep_clients_of_gateways(&mut steps, &self.status());
+        if let Some(last) = steps.last_mut() {
+            let unshifted = WallClockShift {
+                machine_now: now,
+                server_now: now,
+            };
+            last.samples = self.state.records.observed.failures(unshifted);
+            last.samples.retain(|sample| {
+                let ended = sample.began_millis + sample.took_micros / 1_000;
+                (own_clock.at(after)..own_clock.at(end)).contains(&ended)
+            });
+        }
+        (steps, end)
+    }
+
     /// Probes connectivity from `source` to `destination`. The result is empty if `source` has no proxy on this node.
     pub async fn probe(&self, source: &str, destination: &str) -> v1::ProbeResult {
         let observed = &self.state.observed;
@@ -355,8 +393,8 @@ fn observed_calls(
         let uses_http = counts.requests.count() > 0;
         sum.requests += CallTotals::of(counts, uses_http).requests;
         sum.has_more_paths |= counts.paths.is_overflown;
-        for (method, prefix, count) in counts.paths.rows() {
-            *sum.paths.entry((method, prefix)).or_default() += count;
+        for (method, prefix, path) in counts.paths.rows() {
+            *sum.paths.entry((method, prefix)).or_default() += path.requests;
         }
     }
     let calls = sums.into_iter().map(|((source, destination), sum)| {

@@ -32,6 +32,11 @@ impl ServerClock {
         self.origin_millis.saturating_add(saturating_millis(time))
     }
 
+    /// Converts the server's Unix time in milliseconds to the agent's monotonic time.
+    pub(crate) const fn monotonic_at(self, millis: u64) -> Duration {
+        Duration::from_millis(millis.saturating_sub(self.origin_millis))
+    }
+
     /// Returns `true` if this clock is at least `CORRECTION_MIN_MILLIS` behind `other`. Being ahead is not treated as
     /// an error, because the message that `other` is based on may have been delayed.
     #[must_use]

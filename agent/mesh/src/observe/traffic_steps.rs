@@ -9,14 +9,15 @@ use std::time::Duration;
 
 use weft_proto::traffic_names::CLIENTS;
 use weft_proto::v1;
+use weft_proxy::observe::exchanges::ExchangeMetrics;
 use weft_proxy::observe::telemetry::{PairMetrics, ProxyMetrics, ServicePair, TrafficDirection};
 
-use super::history::{INTERVAL_LENGTH, TrafficHistory};
+use super::history::{CountedInterval, INTERVAL_LENGTH, TrafficHistory};
 use super::server_clock::ServerClock;
 use super::status::ProxyStatus;
 
 /// Length of a traffic step in milliseconds.
-const STEP_MILLIS: u64 = 15_000;
+const STEP_MILLIS: u64 = weft_proto::traffic::STEP_SECONDS * 1_000;
 /// Maximum effective length of an interval. An interval can be longer if no proxies were running for a while.
 const INTERVAL_MAX: Duration = INTERVAL_LENGTH.saturating_mul(2);
 /// Prefix of the reason IDs for connections and requests denied by an intention.
@@ -35,19 +36,64 @@ pub(crate) fn traffic_steps(
     clock: ServerClock,
     first: u64,
 ) -> Vec<v1::TrafficStep> {
-    let number_at = |time| step_number(clock, time);
-    let steps = (first..=number_at(now)).map(|number| (number, BTreeMap::new()));
-    let mut steps: BTreeMap<u64, BTreeMap<ServicePair, PairMetrics>> = steps.collect();
-    for interval in history.intervals(now, telemetry) {
-        let length = interval.until.saturating_sub(interval.from);
-        let middle = interval.until.saturating_sub(length.min(INTERVAL_MAX) / 2);
-        let Some(step) = steps.get_mut(&number_at(middle)) else {
-            continue;
-        };
-        for (pair, counts) in interval.pairs.iter() {
-            step.entry(pair.clone()).or_default().add(counts);
+    let begin = clock.monotonic_at(first.saturating_mul(STEP_MILLIS));
+    let intervals = history
+        .finished_after(begin)
+        .chain(history.open_interval(now, telemetry));
+    let mut steps = StepSums::from_iter(
+        (first..=step_number(clock, now)).map(|number| (number, BTreeMap::new())),
+    );
+    for interval in intervals {
+        if let Some(step) = steps.get_mut(&step_of(&interval, clock)) {
+            add_interval(step, interval);
         }
     }
+    counted_steps(steps, telemetry)
+}
+
+/// Returns the traffic of the finished intervals that end after `after`, and the end of the last interval that is
+/// included. Unless `includes_open_step` is set, intervals are left for a later call if their step can still grow.
+pub(crate) fn steps_after(
+    history: &TrafficHistory,
+    telemetry: &ProxyMetrics,
+    clock: ServerClock,
+    after: Duration,
+    includes_open_step: bool,
+) -> (Vec<v1::TrafficStep>, Duration) {
+    let next_middle = history.last_mark().unwrap_or_default() + INTERVAL_LENGTH / 2;
+    let open_step = step_number(clock, next_middle);
+    let mut steps = StepSums::new();
+    let mut end = after;
+    for interval in history.finished_after(after) {
+        let number = step_of(&interval, clock);
+        if number >= open_step && !includes_open_step {
+            break;
+        }
+        end = interval.until;
+        add_interval(steps.entry(number).or_default(), interval);
+    }
+    (counted_steps(steps, telemetry), end)
+}
+
+/// The metrics of each service pair, by step number.
+type StepSums = BTreeMap<u64, BTreeMap<ServicePair, PairMetrics>>;
+
+/// Returns the number of the step that contains the middle of `interval`.
+fn step_of(interval: &CountedInterval, clock: ServerClock) -> u64 {
+    let length = interval.until.saturating_sub(interval.from);
+    step_number(
+        clock,
+        interval.until.saturating_sub(length.min(INTERVAL_MAX) / 2),
+    )
+}
+
+fn add_interval(step: &mut BTreeMap<ServicePair, PairMetrics>, interval: CountedInterval) {
+    for (pair, counts) in interval.pairs {
+        step.entry(pair).or_default().add(&counts);
+    }
+}
+
+fn counted_steps(steps: StepSums, telemetry: &ProxyMetrics) -> Vec<v1::TrafficStep> {
     let counts = |(pair, counts): (ServicePair, PairMetrics)| {
         // After a proxy restart, the totals may not contain this pair yet.
         let totals = telemetry.pairs().get(&pair).unwrap_or(&counts);
@@ -57,6 +103,7 @@ pub(crate) fn traffic_steps(
     let steps = steps.into_iter().map(|(number, calls)| v1::TrafficStep {
         number,
         calls: calls.into_iter().map(&counts).collect(),
+        samples: Vec::new(),
     });
     steps.collect()
 }
@@ -98,8 +145,25 @@ pub(crate) fn first_open_step(history: &TrafficHistory, now: Duration, clock: Se
 
 fn call_counts(pair: &ServicePair, counts: PairMetrics, uses_http: bool) -> v1::CallCounts {
     let totals = CallTotals::of(&counts, uses_http);
+    let has_connections =
+        counts.opened + counts.closed > 0 || counts.exchanges != ExchangeMetrics::default();
+    let routes = counts.paths.rows();
+    let grpc_statuses = counts.grpc_calls.iter();
     let reasons = counts.reasons.into_iter();
     v1::CallCounts {
+        connections: has_connections.then(|| v1::ConnectionCounts {
+            opened: counts.opened,
+            closed: counts.closed,
+            lifetime_sum_millis: counts.duration_sum,
+            ..(&counts.exchanges).into()
+        }),
+        routes: routes
+            .map(|(method, prefix, counts)| (format!("{method} {prefix}"), counts.into()))
+            .collect(),
+        grpc_statuses: grpc_statuses
+            .map(|(status, count)| (status.code().into(), *count))
+            .collect(),
+        response_bytes: counts.response_bytes,
         outbound: pair.direction == TrafficDirection::Outbound,
         source: pair.source.to_string(),
         destination: pair.destination.to_string(),
@@ -205,6 +269,26 @@ mod tests {
         assert_eq!(open, 102);
         let again = traffic_steps(&history, &telemetry, at(1_034), clock, open);
         assert_eq!(requests(&again), [(102, 6)]);
+    }
+
+    #[test]
+    fn each_interval_is_archived_exactly_once() {
+        let mut telemetry = ProxyMetrics::default();
+        let mut history = TrafficHistory::default();
+        history.end_interval(at(1_500), &telemetry);
+        for second in (1_505..=1_520).step_by(5) {
+            telemetry.answered(&pair("a"), 200, None, Duration::ZERO, (0, 0));
+            history.end_interval(at(second), &telemetry);
+        }
+        let clock = ServerClock::new(1_500_000, at(1_500));
+        let (steps, end) = steps_after(&history, &telemetry, clock, Duration::ZERO, false);
+        assert_eq!((requests(&steps), end), (vec![(100, 3)], at(1_515)));
+        let (steps, end) = steps_after(&history, &telemetry, clock, end, true);
+        assert_eq!((requests(&steps), end), (vec![(101, 1)], at(1_520)));
+        assert_eq!(
+            steps_after(&history, &telemetry, clock, end, true),
+            (vec![], end)
+        );
     }
 
     #[test]

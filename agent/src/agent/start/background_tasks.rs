@@ -17,6 +17,7 @@ use crate::diagnosis::own_facts::OwnFacts;
 use crate::diagnosis::probes::NodeProber;
 use crate::diagnosis::requested_findings::RequestedFindings;
 use crate::diagnosis::resolver_watch::own_dns_name;
+use crate::diagnosis::traffic_recorder::TrafficRecorder;
 use crate::join;
 use crate::replication::{PrimaryFollower, PrimaryServers};
 use crate::role::agent_role::AgentRole;
@@ -65,10 +66,12 @@ pub(super) fn start_reporter(
             dns: config.network.dns.first().copied(),
             own_dns_name: own_dns_name(config),
         },
+        history: TrafficRecorder::new(mesh.clone(), clock.clone(), config.data_dir.as_deref()),
         clock: clock.clone(),
         metrics: ReporterMetrics::default(),
     };
     reporter.metrics.register(&mut registry.lock());
+    reporter.history.register(&mut registry.lock());
     let reporting = reporter.run(stop.clone());
     let clock = clock.clone();
     let stop = stop.clone();
