@@ -74,6 +74,9 @@ impl CheckGroupReport {
                         condition: outcome.condition.to_owned(),
                         subject: problem.subject.clone(),
                         suspects: problem.suspects.clone(),
+                        evidence: problem.evidence.clone(),
+                        unhealthy_services: problem.unhealthy_services.clone(),
+                        route: problem.route.clone(),
                     },
                     nodes: Vec::new(),
                 })

@@ -80,12 +80,12 @@ pub(crate) static GROUPS: &[CheckGroup] = &[
     group(
         "Calls of the last minute",
         CheckScope::Mesh,
-        traffic::MESH_CHECKS,
+        traffic::FAILURE_CHECKS,
     ),
     group(
         "Traffic compared with before",
         CheckScope::Mesh,
-        traffic::anomalies::MESH_CHECKS,
+        traffic::COMPARISON_CHECKS,
     ),
     group(
         "Proxies of all machines",

@@ -278,11 +278,26 @@ fn problems(facts: &CheckFacts) -> CheckResult {
     if proxies.is_empty() {
         return Err(CheckVerdict::skipped("the agent runs no proxy"));
     }
-    fail_if_marked(proxies.iter().flat_map(|proxy| {
-        proxy
-            .problems
+    let mut all = Vec::from_iter(
+        proxies
             .iter()
-            .map(move |reported| reported_problem(facts, proxy, reported))
+            .flat_map(|proxy| proxy.problems.iter().map(move |reported| (proxy, reported))),
+    );
+    let is_of_process = |reported: &ProxyProblemEntry| reported.reason == "proxy.process";
+    all.dedup_by(|(proxy, reported), (same, earlier)| {
+        proxy.id == same.id && is_of_process(reported) && is_of_process(earlier)
+    });
+    let first = all
+        .iter()
+        .find(|(_, reported)| is_of_process(reported))
+        .map(|(proxy, _)| &proxy.service);
+    fail_if_marked(all.iter().map(|(proxy, reported)| {
+        let (is_failure, problem) = reported_problem(facts, proxy, reported);
+        // All proxies of the agent share one process, so its fault is one finding.
+        match first.filter(|_| is_of_process(reported)) {
+            Some(first) => (is_failure, problem.suspecting("service", first)),
+            None => (is_failure, problem),
+        }
     }))
 }
 

@@ -14,11 +14,11 @@ use weft_proto::service_name::ServiceName;
 
 use super::paths::{
     ANOMALIES, CATALOG_SERVICES, CHECK_CHANGES, CHECKS, CRITICAL_CHECKS, ENTRIES, MESH_PROXIES,
-    OVERVIEW, PROXIES, REFUSALS, SERVICES, TRAFFIC,
+    OVERVIEW, PROXIES, SERVICES, TRAFFIC,
 };
 
 /// List endpoints that return only rows from the `default` namespace unless the request specifies a namespace.
-pub(crate) const LISTS: [&str; 12] = [
+pub(crate) const LISTS: [&str; 11] = [
     ANOMALIES,
     CATALOG_SERVICES,
     CHECK_CHANGES,
@@ -28,7 +28,6 @@ pub(crate) const LISTS: [&str; 12] = [
     MESH_PROXIES,
     OVERVIEW,
     PROXIES,
-    REFUSALS,
     SERVICES,
     TRAFFIC,
 ];

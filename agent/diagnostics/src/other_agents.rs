@@ -107,12 +107,15 @@ fn findings(facts: &CheckFacts, status: &str) -> CheckResult {
     )
 }
 
+pub(crate) fn subject(entry: &FindingSubjectEntry) -> v1::FindingSubject {
+    v1::FindingSubject {
+        kind: entry.kind.clone(),
+        name: entry.name.clone(),
+        source: entry.source.clone(),
+    }
+}
+
 fn observed_finding(row: &ClusterFindingEntry) -> v1::ObservedFinding {
-    let subject = |subject: &FindingSubjectEntry| v1::FindingSubject {
-        kind: subject.kind.clone(),
-        name: subject.name.clone(),
-        source: subject.source.clone(),
-    };
     v1::ObservedFinding {
         id: row.id.clone(),
         status: row.status.clone(),

@@ -55,9 +55,7 @@ pub(crate) const ACL_TOKENS: &str = "/v1/acl/tokens";
 pub(crate) const CHAIN: &str = "/v1/internal/ui/chain/";
 /// Mesh-wide traffic during the last minute.
 pub(crate) const TRAFFIC: &str = "/v1/internal/ui/traffic";
-/// Failed and refused requests in the whole mesh.
-pub(crate) const REFUSALS: &str = "/v1/internal/ui/refusals";
-/// Traffic anomalies compared with the preceding minutes.
+/// The findings about the traffic of the whole mesh.
 pub(crate) const ANOMALIES: &str = "/v1/internal/ui/anomalies";
 /// All proxies in the mesh.
 pub(crate) const MESH_PROXIES: &str = "/v1/internal/ui/proxies";

@@ -6,7 +6,7 @@ use weft_proto::v1;
 const SHOWN_PROBLEMS: usize = 100;
 
 /// One problem that a check has found.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct CheckProblem {
     /// Description of the problem, in one sentence.
     pub text: String,
@@ -19,7 +19,13 @@ pub struct CheckProblem {
     pub(crate) is_only_warning: bool,
     /// The original finding, if this problem was reported by other agents.
     pub(crate) reported: Option<Box<NodeFinding>>,
+    /// The following fields are only set for findings about traffic. See [`v1::ObservedFinding`].
+    pub(crate) evidence: Option<v1::FindingEvidence>,
+    pub(crate) unhealthy_services: Vec<String>,
+    pub(crate) route: String,
 }
+
+impl Eq for CheckProblem {}
 
 /// A finding and the nodes that reported it.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -28,8 +34,6 @@ pub struct NodeFinding {
     /// Names of the nodes that reported the finding. Empty if it was found locally.
     pub nodes: Vec<String>,
 }
-
-impl Eq for NodeFinding {}
 
 impl CheckProblem {
     /// Creates a problem that uses the check's hint as its remedy.
@@ -65,15 +69,6 @@ impl CheckProblem {
     pub(crate) fn suspecting(mut self, kind: &str, name: &str) -> Self {
         self.suspects
             .extend(Self::default().about(kind, name).subject);
-        self
-    }
-
-    pub(crate) fn suspecting_call(mut self, source: &str, destination: &str) -> Self {
-        self.suspects.extend(
-            Self::default()
-                .about_call(source.to_owned(), destination.to_owned())
-                .subject,
-        );
         self
     }
 

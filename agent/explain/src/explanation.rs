@@ -5,6 +5,7 @@ use std::fmt::Display;
 
 use weft_catalog::config_entry::ParsedConfigEntry;
 use weft_proto::json::JsonWriter;
+use weft_proto::v1;
 
 /// Reason ID for failures where only the count or the application's status code is known.
 pub(crate) const COUNTED_FAILURES: &str = "call.failures";
@@ -88,6 +89,8 @@ pub struct ExplainStep {
     pub is_partial: bool,
     /// True if this step explains a failure observed by a proxy or a probe.
     pub is_observed: bool,
+    /// True if the evaluation of the mesh's traffic has traced the other faults of the explanation to this step.
+    pub is_root_cause: bool,
 }
 
 impl ExplainStep {
@@ -130,7 +133,7 @@ impl ExplainStep {
 }
 
 /// An explanation, with its steps in the order of the request path.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Explanation {
     /// Description of the query, such as `web calls db`.
     pub question: String,
@@ -138,6 +141,8 @@ pub struct Explanation {
     /// One-sentence summary of the primary cause, or a success message if nothing is wrong.
     pub summary: String,
     pub steps: Vec<ExplainStep>,
+    /// The evidence of the finding about traffic that one of the steps reports.
+    pub evidence: Option<v1::FindingEvidence>,
 }
 
 impl Explanation {
@@ -155,6 +160,7 @@ impl Explanation {
             verdict: overall_verdict(&steps, is_proven),
             summary: success,
             steps,
+            evidence: None,
         };
         let cause = explanation.cause();
         let sentence = cause.map(|cause| first_sentence(&cause.text).to_owned());
@@ -174,14 +180,15 @@ impl Explanation {
             .filter(|step| matches!(step.verdict, StepVerdict::Failed | StepVerdict::Warning));
         faults.min_by_key(|step| {
             let only_counts = step.reason == COUNTED_FAILURES;
-            match (step.verdict == StepVerdict::Failed, step.is_observed) {
+            let rank = match (step.verdict == StepVerdict::Failed, step.is_observed) {
                 (true, _) if !step.is_partial && !only_counts => 0,
                 (true, true) => 1,
                 (true, false) if !only_counts => 2,
                 (false, true) => 3,
                 (true, false) => 4,
                 (false, false) => 5,
-            }
+            };
+            (!step.is_root_cause, rank)
         })
     }
 
@@ -193,6 +200,10 @@ impl Explanation {
                 .steps
                 .iter()
                 .any(|step| step.is_observed && step.verdict == StepVerdict::Failed)
+    }
+
+    pub(crate) fn with_evidence(self, evidence: Option<v1::FindingEvidence>) -> Self {
+        Self { evidence, ..self }
     }
 
     /// Downgrades the verdict to `Unknown` or `Fails` unless a success was observed. `unconfirmed_summary` provides the summary if
@@ -227,6 +238,7 @@ impl Explanation {
             json.key("Cause").string(cause.map_or("", |step| &step.id));
             json.key("Remedy")
                 .string(cause.map_or("", |step| &step.remedy));
+            crate::write_evidence(json, self.evidence.as_ref());
             json.key("Steps").list(&self.steps, |json, step| {
                 json.object(|json| {
                     json.key("ID").string(&step.id);

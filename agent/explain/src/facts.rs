@@ -14,6 +14,7 @@ use weft_proto::v1;
 
 use crate::remedy::on_node;
 use crate::similar;
+use crate::traffic::TrafficFinding;
 
 /// Maximum age of a current report. Agents report every five seconds, so an older report means that the agent has lost
 /// its server connection.
@@ -63,6 +64,8 @@ pub struct ClusterFacts<'a> {
     pub changes: &'a [Arc<CatalogChange>],
     /// Agent reports (proxies, failed requests and findings) and the traffic of the last few minutes.
     pub observations: &'a v1::ObserveReply,
+    /// The result of [`crate::evaluate_traffic`] for the whole mesh.
+    pub traffic_findings: &'a [TrafficFinding],
     /// Returns `true` if the requesting user has read permission on a service.
     pub shows_service: &'a dyn Fn(&str) -> bool,
     /// Returns `true` if the requesting user has read permission on a node.

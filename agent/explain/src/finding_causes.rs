@@ -64,6 +64,10 @@ const NEED_SERVERS: &[&str] = &[
     "views.current",
     "views.served",
 ];
+/// Checks that report failing health checks, which a finding about a service's dependency can explain.
+const HEALTH_CHECKS: [&str; 3] = ["services.healthy", "services.timeouts", "services.flapping"];
+/// The check that reports the fault of a proxy process once for each of its proxies.
+const PROXY_PROBLEMS: &str = "mesh.problems";
 const SERVER_FAULTS: [&str; 3] = ["servers.known", "servers.leader", "servers.quorum"];
 
 /// A finding and the findings that it caused, as indices into the input of [`group_by_cause`].
@@ -130,8 +134,21 @@ pub fn group_by_cause(findings: &[&v1::ObservedFinding]) -> Vec<CauseGroup> {
         // Services can call each other in a cycle, so reject links that would create a cycle of causes.
         let found = found.filter(|cause| {
             depths[*cause] < depths[at]
-                || (depths[at] == CAUSES.len() && root(&parents, *cause) != at)
+                || depths[at] == CAUSES.len()
+                || finding.id == PROXY_PROBLEMS && findings[*cause].id == PROXY_PROBLEMS
         });
+        let dependencies = (0..findings.len()).filter(|_| HEALTH_CHECKS.contains(&&*finding.id));
+        let dependencies = dependencies.filter(|cause| {
+            let mut unhealthy = findings[*cause].unhealthy_services.iter();
+            unhealthy.any(|service| {
+                finding.subject.as_ref().is_some_and(|subject| {
+                    subject.kind == "service" && subject.name.eq_ignore_ascii_case(service)
+                })
+            })
+        });
+        let found = found
+            .chain(dependencies)
+            .filter(|cause| root(&parents, *cause) != at);
         parents[at] = found.min_by_key(|cause| depths[*cause]).unwrap_or(at);
     }
     let mut groups: BTreeMap<usize, CauseGroup> = BTreeMap::new();
@@ -235,6 +252,42 @@ mod tests {
                 (false, 0, vec![])
             ]
         );
+    }
+
+    #[test]
+    fn health_check_is_grouped_under_dependency_that_makes_it_fail() {
+        let finding = |id: &str, service: &str, unhealthy: &[&str]| v1::ObservedFinding {
+            id: id.to_owned(),
+            subject: Some(v1::FindingSubject {
+                kind: "service".to_owned(),
+                name: service.to_owned(),
+                source: String::new(),
+            }),
+            unhealthy_services: unhealthy.iter().map(|name| (*name).to_owned()).collect(),
+            ..v1::ObservedFinding::default()
+        };
+        let findings = [
+            finding("services.healthy", "web", &[]),
+            finding("services.healthy", "blog", &[]),
+            finding("calls.connections", "db", &["web"]),
+        ];
+        let groups = group_by_cause(&Vec::from_iter(&findings));
+        let groups = Vec::from_iter(
+            groups
+                .into_iter()
+                .map(|group| (group.cause, group.consequences)),
+        );
+        assert_eq!(groups, [(1, vec![]), (2, vec![0])]);
+    }
+
+    #[test]
+    fn proxies_of_one_hung_process_form_single_group() {
+        let found = groups(&[
+            "critical mesh.problems service:web service:web",
+            "critical mesh.problems service:db service:web",
+            "critical calls.failing call:db:job service:db",
+        ]);
+        assert_eq!(found, [(true, 0, vec![1, 2])]);
     }
 
     #[test]

@@ -50,11 +50,40 @@ pub fn explain_health(cluster: &ClusterFacts<'_>, service: &str) -> Explanation 
     steps.extend(history::flapping(cluster, &presence));
     steps.push(in_dns(name, healthy.len()));
     steps.push(in_mesh(cluster, &presence));
+    let traffic = traffic_step(cluster, name);
+    let (step, evidence) = traffic.unzip();
+    steps.extend(step);
     let success = match healthy.len() {
         1 => format!("the only instance of {name} is healthy"),
         healthy => format!("all {healthy} instances of {name} are healthy"),
     };
-    Explanation::conclude(question, steps, true, success)
+    Explanation::conclude(question, steps, true, success).with_evidence(evidence)
+}
+
+/// Returns the step and the evidence of a finding that health checks do not show, or that explains why they fail.
+fn traffic_step(
+    cluster: &ClusterFacts<'_>,
+    service: &str,
+) -> Option<(ExplainStep, v1::FindingEvidence)> {
+    cluster
+        .traffic_findings
+        .iter()
+        .filter(|finding| !finding.is_stop())
+        .find_map(|finding| {
+            let is_unhealthy = finding
+                .unhealthy_services
+                .iter()
+                .any(|name| name.eq_ignore_ascii_case(service));
+            // A failure that a proxy recorded concerns one call, and says nothing about the service that is called.
+            let mut anomalies = finding
+                .anomalies()
+                .skip(finding.is_recorded_by_proxy.into());
+            let own = anomalies.find(|anomaly| anomaly.destination.eq_ignore_ascii_case(service));
+            let anomaly = own.or(is_unhealthy.then_some(&finding.cause))?;
+            let mut step = crate::traffic_step::step(finding, anomaly).partly(true);
+            step.is_root_cause = is_unhealthy;
+            Some((step, finding.evidence.clone()))
+        })
 }
 
 fn is_container(service: &ServicePresence<'_>) -> bool {

@@ -25,6 +25,8 @@ const SAME_EVENT_MILLIS: u64 = 60_000;
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 struct RecordedCheck {
+    #[serde(rename = "CheckID")]
+    check_id: String,
     name: String,
     status: String,
     output: String,
@@ -45,6 +47,11 @@ impl RecordedCheck {
             .and(after)
             .filter(|check| check.status == "critical")
     }
+}
+
+/// Returns `true` if `change` turned a check critical, unless an operator or a deployment did so through maintenance mode.
+pub(crate) fn is_failure_of_application_check(change: &CatalogChange) -> bool {
+    RecordedCheck::turned_critical(change).is_some_and(|check| !check.check_id.starts_with('_'))
 }
 
 fn changes_of<'a>(

@@ -4,13 +4,13 @@
 //! clock: the caller passes in the catalog state and the agents' observations.
 #![forbid(unsafe_code)]
 
-mod anomalies;
 mod call;
 mod called_port;
 mod closed_container;
 mod dns;
 mod dns_probe;
 mod dns_subject;
+mod evidence;
 mod explanation;
 mod facts;
 mod failure_cause;
@@ -19,6 +19,7 @@ mod finding_causes;
 mod health;
 mod history;
 mod instance_fault;
+mod limits;
 mod lock;
 mod node_fault;
 mod observed;
@@ -30,12 +31,14 @@ mod similar;
 mod step_kind;
 #[cfg(test)]
 mod tests;
+mod traffic;
+mod traffic_step;
 
-pub use anomalies::{AnomalyKind, HISTORY_STEPS, TrafficAnomaly, traffic_anomalies};
 pub use call::{CallFacts, explain_call, is_placeholder, upstream_name};
 pub use called_port::{CalledPort, KubernetesTarget, explain_without_proxy};
 pub use dns::{DnsFacts, explain_dns};
 pub use dns_subject::DnsSubject;
+pub use evidence::{evidence_entry, hide_route, write_evidence};
 pub use explanation::{DecidingEntry, ExplainStep, ExplainVerdict, Explanation, StepVerdict};
 pub use facts::{ClusterFacts, clock_fault, is_current, similar_services};
 pub use failure_cause::failure_cause;
@@ -44,6 +47,10 @@ pub use health::explain_health;
 pub use lock::{LockFacts, explain_lock};
 pub use outside::{OutsideTarget, explain_outside};
 pub use request::{explain_request, services_of_request};
+pub use traffic::{
+    COMPARED_STEPS, INSTANCE_STEPS, Timeline, TrafficAnomaly, TrafficEvaluation, TrafficFinding,
+    evaluate_past_traffic, evaluate_traffic, is_occasional,
+};
 
 /// Placeholder for the path of a recorded request that the user may not see. Cannot collide with a real path.
 pub const HIDDEN_PATH: &str = "(hidden path)";

@@ -17,8 +17,6 @@ pub(crate) const STEP_MILLIS: u64 = 15_000;
 const STEPS: u64 = 4;
 /// Maximum time difference between the two proxies' records of the same failure, in milliseconds.
 const SAME_FAILURE_WINDOW_MILLIS: u64 = 2_000;
-/// Minimum number of failures required to attribute them to a single instance rather than to chance.
-const SAME_INSTANCE_MIN: usize = 3;
 /// Reason IDs that do not indicate a failure of the destination.
 const HARMLESS: [&str; 7] = [
     "intention.audited",
@@ -92,8 +90,6 @@ pub(crate) struct ObservedTraffic<'a> {
     /// the call works again.
     pub(crate) has_outdated_failures: bool,
     pub(crate) intermittent: Option<IntermittentFailures<'a>>,
-    /// ID of the destination proxy that recorded all failures. Set only if there were several failures.
-    pub(crate) failing_proxy: Option<&'a str>,
     /// Number of requests that received a 4xx status.
     pub(crate) client_errors: u64,
     /// End time of the last request with a status below 400, in Unix milliseconds, or 0 if there was no such request.
@@ -137,8 +133,6 @@ impl<'a> ObservedTraffic<'a> {
             most_succeed: newest.is_some_and(|(_, (requests, failures))| *requests > failures * 2),
             is_outdated: false,
             failure,
-
-            failing_proxy: only_proxy(&recent),
             busiest_step: steps
                 .values()
                 .map(|(requests, _)| *requests)
@@ -307,7 +301,6 @@ impl<'a> ObservedTraffic<'a> {
         self.requests = self.requests.saturating_sub(self.failures);
         self.failures = 0;
         self.failure = None;
-        self.failing_proxy = None;
         let is_reached = self.all_succeed || self.is_tcp && self.is_probe_complete();
         let has_successes = self
             .last_success
@@ -492,18 +485,6 @@ fn latest<'a>(failures: &[ObservedFailure<'a>]) -> Option<ObservedFailure<'a>> {
     });
     let called = called.or(earlier.filter(|_| latest.request.reason != CLIENT_GONE));
     called.or(Some(latest)).copied()
-}
-
-/// Returns the ID of the destination proxy that recorded all failures. Requires several failures, because a few may hit
-/// the same instance by chance.
-fn only_proxy<'a>(failures: &[ObservedFailure<'a>]) -> Option<&'a str> {
-    let called = failures.iter().filter(|failure| !failure.request.outbound);
-    let ids: Vec<&'a str> = called
-        .map(|failure| failure.request.instance.as_str())
-        .collect();
-    let first = ids.first().copied()?;
-    let is_only = ids.len() >= SAME_INSTANCE_MIN && ids.iter().all(|id| *id == first);
-    is_only.then_some(first)
 }
 
 /// Returns the number of failed requests. Requests that a proxy rejects with a status below 500 are included through

@@ -6,14 +6,16 @@ use std::fmt::Display;
 
 use serde_json::{Value, json};
 
+use weft_api::config_entries::APPLIED_FROM;
+use weft_api::field_edit::FieldEdit;
 use weft_base::{ShellCommand, shell_comment};
 use weft_catalog::StateReader;
 use weft_catalog::config_entry::{Kind, ParsedConfigEntry};
 use weft_proto::json::JsonWriter;
 use weft_proto::service_name::ServiceName;
 
-/// Maximum length of a config entry embedded in a command. For longer entries, the remedy suggests editing a file.
-const ENTRY_CHARS_MAX: usize = 4_000;
+/// Maximum length of a command that changes a config entry. For larger changes, the remedy suggests editing a file.
+const COMMAND_CHARS_MAX: usize = 1_000;
 
 /// Appends the node on which to run `command` as a shell comment, so that the line can be pasted unchanged.
 pub(crate) fn on_node(command: impl Display, node: &str) -> String {
@@ -71,8 +73,8 @@ pub(crate) fn with_two_services(command: ShellCommand, first: &str, second: &str
     words.into_iter().fold(command, ShellCommand::arg)
 }
 
-/// Returns a command that writes the current config entry with `change` applied, or creates the entry if it does not
-/// exist. `change` receives the entry in its stored form, which refers to services by key.
+/// Returns a command that applies `change` to a config entry and preserves its other fields, or that creates the entry if
+/// it does not exist. `change` receives the entry in its stored form, which refers to services by key.
 pub(crate) fn change_entry(
     reader: StateReader<'_>,
     kind: Kind,
@@ -82,18 +84,48 @@ pub(crate) fn change_entry(
     let entry = reader.config_entry(kind, name).rows;
     let stored = entry.and_then(|entry| serde_json::from_str(entry.json()).ok());
     let service = entry.map_or_else(|| ServiceName::parse(name), |entry| entry.service_name());
-    let mut value = stored.unwrap_or_else(|| json!({"Kind": kind.as_str(), "Name": name}));
-    change(&mut value);
+    let mut before = stored.unwrap_or_else(|| json!({"Kind": kind.as_str(), "Name": name}));
     if !service.is_in_default() {
-        value["StoredNamespace"] = service.namespace().into();
-        value = consul_form(&value).unwrap_or(value);
+        before["StoredNamespace"] = service.namespace().into();
     }
-    let text = value.to_string();
-    if text.len() > ENTRY_CHARS_MAX {
+    let mut after = before.clone();
+    change(&mut after);
+    let edits = consul_form(&after).map(|after| {
+        // A new entry of some kinds is invalid without the change.
+        let identity = ["Kind", "Name", "Namespace"]
+            .into_iter()
+            .filter_map(|field| Some((field, after.get(field)?.clone())));
+        FieldEdit::between(
+            &consul_form(&before).unwrap_or_else(|| identity.collect()),
+            &after,
+        )
+    });
+    let edits = edits.unwrap_or_default();
+    let label = if service.is_in_default() {
+        format!("{kind}/{}", service.name())
+    } else {
+        format!("{kind}/{}/{}", service.namespace(), service.name())
+    };
+    let mut command = ShellCommand::new("weft config set").arg(label);
+    // An index in a path is only right for this version of the entry.
+    if let Some(entry) = entry.filter(|_| edits.iter().any(|edit| edit.path().contains('['))) {
+        command = command.flag("modify-index", entry.modify_index);
+    }
+    for edit in &edits {
+        command = match edit {
+            FieldEdit::Set { .. } => command.arg(edit),
+            FieldEdit::Unset { path } => command.flag("unset", path),
+        };
+    }
+    if let Some(file) = before["Meta"][APPLIED_FROM].as_str() {
+        command = command.comment(format_args!("and in {file}, or weft apply reverts it"));
+    }
+    let command = command.to_string();
+    if edits.is_empty() || command.len() > COMMAND_CHARS_MAX {
         let read = read_entry(kind, name);
         return format!("{read} >entry.json # correct it, then: weft config write entry.json");
     }
-    write_entry(&text)
+    command
 }
 
 /// Returns a command that writes the config entry given as JSON.

@@ -119,6 +119,7 @@ impl StepKind {
             remedy: String::new(),
             is_partial: false,
             is_observed: false,
+            is_root_cause: false,
         }
     }
 }

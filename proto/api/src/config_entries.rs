@@ -7,6 +7,9 @@ use serde_json::Value;
 
 use crate::mesh::discovery_chain::ChainRouteSummary;
 
+/// Key in an entry's `Meta` under which `weft apply` records the file that the entry comes from.
+pub const APPLIED_FROM: &str = "weft-applied-from";
+
 /// The fields common to all kinds of config entries.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]

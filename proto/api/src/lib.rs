@@ -22,6 +22,7 @@ pub mod config_outline;
 pub mod coordinates;
 mod decoding;
 pub mod events;
+pub mod field_edit;
 pub mod health;
 pub mod history;
 pub mod join_tokens;

@@ -25,7 +25,7 @@ use super::local_test::{LocalTest, LocalTestResult};
 use super::namespaces;
 use super::paths::{
     ANOMALIES, CHECK_CHANGES, CONFIRMED_READ, ENTRIES, FINDINGS, INSTANCES, KEYRING, MEMBERS,
-    MESH_PROXIES, OWN_FINDINGS, REFUSALS, SELF, SERVICE_CHANGES, TRAFFIC,
+    MESH_PROXIES, OWN_FINDINGS, SELF, SERVICE_CHANGES, TRAFFIC,
 };
 use super::source::FactSource;
 use super::verdict::CheckVerdict;
@@ -37,7 +37,7 @@ const CONCURRENT_REQUESTS_MAX: usize = 64;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Endpoints that collect a report from every agent.
-const REPORTS: [&str; 5] = [ANOMALIES, TRAFFIC, REFUSALS, MESH_PROXIES, FINDINGS];
+const REPORTS: [&str; 4] = [ANOMALIES, TRAFFIC, MESH_PROXIES, FINDINGS];
 /// Delay before retrying a request when some agents' reports are missing.
 const REPORTS_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum number of retries for missing reports. Some agents may never report.

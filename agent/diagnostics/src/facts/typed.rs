@@ -29,7 +29,6 @@ use weft_api::mesh::anomalies::AnomaliesResponse;
 use weft_api::mesh::ca::{CaProviderResponse, MeshRootsResponse};
 use weft_api::mesh::discovery_chain::DiscoveryChainSummary;
 use weft_api::mesh::proxies::{AgentProxyEntry, ClusterProxiesResponse};
-use weft_api::mesh::tap::RefusalsResponse;
 use weft_api::mesh::traffic::ClusterTrafficResponse;
 use weft_api::namespaces::NamespaceDefinitionRecord;
 use weft_api::operator::AutopilotStateResponse;
@@ -169,10 +168,6 @@ impl CheckFacts {
 
     pub(crate) fn traffic(&self) -> Fact<'_, ClusterTrafficResponse> {
         self.object(paths::TRAFFIC)
-    }
-
-    pub(crate) fn refusals(&self) -> Fact<'_, RefusalsResponse> {
-        self.object(paths::REFUSALS)
     }
 
     pub(crate) fn anomalies(&self) -> Fact<'_, AnomaliesResponse> {

@@ -227,7 +227,7 @@ pub fn clock_finding(node: &str, detail: String) -> weft_proto::v1::ObservedFind
         hint: "timedatectl set-ntp true".to_owned(),
         condition: CLOCKS_AGREE.to_owned(),
         subject: CheckProblem::default().about("node", node).subject,
-        suspects: Vec::new(),
+        ..weft_proto::v1::ObservedFinding::default()
     }
 }
 

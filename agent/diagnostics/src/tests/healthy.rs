@@ -290,8 +290,10 @@ fn of_mesh() -> Vec<(&'static str, Value)> {
     let call = json!({"Source": "web", "Destination": "db", "Requests": 1_000, "Failures": 2, "Retries": 4, "Reasons": {}});
     vec![
         (paths::TRAFFIC, json!({"Calls": [call], "Nodes": nodes})),
-        (paths::ANOMALIES, json!({"Anomalies": [], "Nodes": nodes})),
-        (paths::REFUSALS, json!({"Refusals": [], "Nodes": nodes})),
+        (
+            paths::ANOMALIES,
+            json!({"Anomalies": [], "NotEnoughData": [], "Nodes": nodes}),
+        ),
         (
             paths::MESH_PROXIES,
             json!({"Proxies": proxies, "Nodes": nodes}),

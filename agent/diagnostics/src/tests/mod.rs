@@ -256,26 +256,3 @@ fn every_ineffective_setting_is_reported() {
         );
     }
 }
-
-#[test]
-fn calls_check_is_critical_when_no_request_succeeds() {
-    let verdict = |last_success_ago: u64| {
-        let mut facts = healthy_facts();
-        let call = &mut at(&mut facts, paths::TRAFFIC)["Calls"][0];
-        call["LastSuccessMillis"] = (NOW.get() - last_success_ago).into();
-        let failure = json!({"AtMillis": NOW.get() - 2_000, "Source": call["Source"], "Destination": call["Destination"], "Skipped": 2, "Cause": "the application answered with status 500"});
-        at(&mut facts, paths::REFUSALS)["Refusals"] = vec![failure].into();
-        verdicts(&facts)
-            .into_iter()
-            .find(|(id, _)| *id == "calls.failing")
-            .unwrap()
-            .1
-    };
-    assert_eq!(verdict(1_000), CheckVerdict::passed());
-    assert_eq!(verdict(3_000).status(), "critical");
-    assert!(
-        verdict(3_000)
-            .detail()
-            .ends_with("fail: the application answered with status 500")
-    );
-}

@@ -2,15 +2,9 @@
 
 use serde_json::json;
 
-use super::{Fault, NOW, at, healthy_facts, reporting};
+use super::{Fault, NOW, at, healthy_facts, verdicts};
 use crate::facts::CheckFacts;
 use crate::paths;
-
-/// Adds two requests that were rejected with `reason`: a recent request, and a request too old to be reported.
-fn refused(facts: &mut CheckFacts, reason: &str) {
-    let row = |millis_ago: u64| json!({"AtMillis": NOW.get() - millis_ago, "Source": "web", "Destination": "db", "Reason": reason, "Skipped": 2});
-    at(facts, paths::REFUSALS)["Refusals"] = json!([row(1_000), row(90_000)]);
-}
 
 fn anomaly(facts: &mut CheckFacts, id: &str) {
     at(facts, paths::ANOMALIES)["Anomalies"] =
@@ -18,22 +12,19 @@ fn anomaly(facts: &mut CheckFacts, id: &str) {
 }
 
 pub(super) const FAULTS: &[Fault] = &[
-    (&["calls.failing"], |facts| {
-        let call = &mut at(facts, paths::TRAFFIC)["Calls"][0];
-        call["Failures"] = 10.into();
-        call["Reasons"] = json!({"proxy.connect": 9, "proxy.timeout": 1});
-        refused(facts, "proxy.connect");
-    }),
-    (&["calls.retried"], |facts| {
-        at(facts, paths::TRAFFIC)["Calls"][0]["Retries"] = 100.into();
-    }),
-    (&["calls.denied"], |facts| {
-        refused(facts, "intention.denied");
-    }),
+    (&["calls.failing"], |facts| anomaly(facts, "calls.failing")),
+    (&["calls.retried"], |facts| anomaly(facts, "calls.retried")),
+    (&["calls.denied"], |facts| anomaly(facts, "calls.denied")),
     (&["calls.protocol"], |facts| {
-        refused(facts, "proxy.wrong_protocol");
+        anomaly(facts, "calls.protocol")
     }),
-    (&["calls.refused"], |facts| refused(facts, "proxy.limit")),
+    (&["calls.refused"], |facts| anomaly(facts, "calls.refused")),
+    (&["calls.connections"], |facts| {
+        anomaly(facts, "calls.connections")
+    }),
+    (&["calls.responses"], |facts| {
+        anomaly(facts, "calls.responses")
+    }),
     (&["gateways.handshakes"], |facts| {
         anomaly(facts, "gateways.handshakes")
     }),
@@ -74,76 +65,39 @@ pub(super) const FAULTS: &[Fault] = &[
     }),
 ];
 
-#[test]
-fn explicit_denials_and_client_errors_are_not_reported() {
-    for (mut row, is_gateway, is_found) in [
-        (
-            json!({"Reason": "intention.deny", "Rule": "web => db"}),
-            false,
-            false,
-        ),
-        (
-            json!({"Reason": "intention.deny", "Rule": "* => db"}),
-            false,
-            true,
-        ),
-        (
-            json!({"Reason": "gateway.no_route", "Status": 404}),
-            true,
-            false,
-        ),
-        (
-            json!({"Reason": "http.version", "Status": 505}),
-            true,
-            false,
-        ),
-        (json!({"Reason": "jwt.missing", "Status": 401}), true, false),
-        (json!({"Reason": "jwt.missing", "Status": 401}), false, true),
-        (json!({"Reason": "jwt.issuer", "Status": 401}), true, true),
-        (
-            json!({"Reason": "proxy.client_gone", "TookMicros": 20_000}),
-            true,
-            false,
-        ),
-        (
-            json!({"Reason": "proxy.client_gone", "TookMicros": 2_000_000}),
-            true,
-            true,
-        ),
-    ] {
-        let mut facts = healthy_facts();
-        row["Source"] = "web".into();
-        row["Destination"] = "db".into();
-        row["AtMillis"] = (NOW.get() - 3_000).into();
-        at(&mut facts, paths::REFUSALS)["Refusals"] = vec![row.clone(); 20].into();
-        let traffic = at(&mut facts, paths::TRAFFIC);
-        traffic["Calls"][0]["LastSuccessMillis"] = (NOW.get() - 20_000).into();
-        traffic["Clients"] = json!([{"Destination": if is_gateway { "web" } else { "edge" }}]);
-        assert_eq!(
-            reporting(&facts),
-            Vec::from_iter(is_found.then_some("calls.failing")),
-            "{row}"
-        );
-    }
+fn verdict(facts: &CheckFacts, check: &str) -> crate::CheckVerdict {
+    verdicts(facts)
+        .into_iter()
+        .find(|(id, _)| *id == check)
+        .unwrap()
+        .1
 }
 
 #[test]
-fn past_failure_burst_is_ignored_but_recurring_failures_are_reported() {
-    for (seconds_ago, is_found) in [
-        ([12, 13, 14], false),
-        ([12, 13, 48], false),
-        ([2, 3, 4], true),
-        ([12, 30, 48], true),
-    ] {
-        let mut facts = healthy_facts();
-        let rows = seconds_ago.map(|ago: u64| {
-            json!({"AtMillis": NOW.get() - ago * 1_000, "Source": "web", "Destination": "db",
-                   "Reason": "proxy.no_endpoint"})
-        });
-        at(&mut facts, paths::REFUSALS)["Refusals"] = json!(rows);
-        let call = &mut at(&mut facts, paths::TRAFFIC)["Calls"][0];
-        call["Failures"] = 50.into();
-        call["LastSuccessMillis"] = NOW.get().into();
-        assert_eq!(!reporting(&facts).is_empty(), is_found, "{seconds_ago:?}");
-    }
+fn consequence_suspects_call_that_causes_it() {
+    let mut facts = healthy_facts();
+    at(&mut facts, paths::ANOMALIES)["Anomalies"] = json!([
+        {"ID": "calls.connections", "Source": "web", "Destination": "db", "Evidence": {"Confidence": "medium"}},
+        {"ID": "calls.failing", "Source": "edge", "Destination": "web", "Outage": true, "CausedBy": 0},
+    ]);
+    let [cause, effect] = ["calls.connections", "calls.failing"].map(|id| verdict(&facts, id));
+    assert_eq!([cause.status(), effect.status()], ["warning", "critical"]);
+    let [cause, effect] = [&cause.problems()[0], &effect.problems()[0]];
+    assert_eq!(effect.suspects.first(), cause.subject.as_ref());
+    assert_eq!(cause.evidence.as_ref().unwrap().confidence, "medium");
+}
+
+#[test]
+fn check_that_cannot_judge_says_so() {
+    let mut facts = healthy_facts();
+    at(&mut facts, paths::ANOMALIES)["NotEnoughData"] =
+        json!([{"Source": "web", "Destination": "db"}]);
+    assert_eq!(
+        verdict(&facts, "calls.slow").detail(),
+        "not enough data for 1 call"
+    );
+    // A server of version 0.2 does not evaluate failures.
+    at(&mut facts, paths::ANOMALIES)["NotEnoughData"] = json!(null);
+    let statuses = ["calls.failing", "calls.slow"].map(|id| verdict(&facts, id).status());
+    assert_eq!(statuses, ["skipped", "passing"]);
 }

@@ -2,13 +2,14 @@
 
 use serde_json::{Map, Value};
 use weft_base::counted;
+use weft_catalog::config_entry::Kind;
 use weft_catalog::config_entry::form::same_name;
-use weft_catalog::config_entry::{Kind, ParsedConfigEntry};
 use weft_catalog::mesh::registration::LocalSocket;
 use weft_config::definition::{CONTAINER_META, PUBLISHED_META};
 
 use super::CallCase;
-use crate::explanation::ExplainStep;
+use crate::explanation::{ExplainStep, StepVerdict};
+use crate::limits::has_limits;
 use crate::remedy::change_entry;
 use crate::remedy::nomad_allocation;
 use crate::step_kind::{ANSWER, APPLICATION, CONNECTION, LIMITS, PUBLISHED_PORT};
@@ -97,9 +98,14 @@ pub(super) fn limits(case: &CallCase<'_>) -> ExplainStep {
     }
 }
 
-/// Returns `true` if a config entry sets limits on the outbound calls of its service.
-pub(super) fn has_limits(entry: &ParsedConfigEntry) -> bool {
-    entry.json().contains("\"Limits\":")
+/// Replaces the statement that no limit was reached.
+pub(super) fn show_limit(steps: &mut [ExplainStep], limit: &str) {
+    for step in steps
+        .iter_mut()
+        .filter(|step| step.kind == LIMITS.id && step.verdict == StepVerdict::Ok)
+    {
+        *step = LIMITS.warning(limit);
+    }
 }
 
 /// Removes all limits below `UpstreamConfig`.

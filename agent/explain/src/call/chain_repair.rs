@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use weft_catalog::StateReader;
 use weft_catalog::config_entry::quantity::SplitWeight;
 use weft_catalog::config_entry::routing::ServiceSplitter;
@@ -118,26 +118,25 @@ pub(super) fn repair<'a>(
     (Some(entry), command)
 }
 
-/// Returns a command that removes the redirect and default subset from the resolver of `service`, so that requests
-/// reach the service again.
+/// Returns a command that makes requests reach `service` again. Removes the resolver's redirect or, if there is no
+/// redirect, its default subset.
 pub(super) fn without_redirect(reader: StateReader<'_>, service: &str) -> String {
     let kind = Kind::ServiceResolver;
     let entry = reader.config_entry(kind, service).rows;
-    let has_more = entry.is_some_and(|entry| match &entry.body {
-        ConfigEntryBody::Resolver(resolver) => {
-            !resolver.subsets.is_empty() || !resolver.failover.is_empty()
-        }
-        _ => false,
-    });
-    if has_more {
-        change_entry(reader, kind, service, |value| {
-            if let Some(members) = value.as_object_mut() {
-                members.retain(|key, _| !matches!(key.as_str(), "Redirect" | "DefaultSubset"));
-            }
-        })
-    } else {
-        delete_entry(kind, service)
+    let stored =
+        entry.and_then(|entry| serde_json::from_str::<Map<String, Value>>(entry.json()).ok());
+    let is_only_redirect =
+        |name: &String| ["Kind", "Name", "StoredNamespace", "Redirect"].contains(&name.as_str());
+    if stored.is_none_or(|members| members.keys().all(is_only_redirect)) {
+        return delete_entry(kind, service);
     }
+    change_entry(reader, kind, service, |value| {
+        if let Some(members) = value.as_object_mut()
+            && members.remove("Redirect").is_none()
+        {
+            members.remove("DefaultSubset");
+        }
+    })
 }
 
 /// Computes new splitter weights that move the target's share to the largest remaining split. Returns `None` if no

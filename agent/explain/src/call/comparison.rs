@@ -1,64 +1,101 @@
-//! Steps that report failures of a gateway's clients, and traffic that deviates from the preceding minutes.
+//! Steps that report the findings of the traffic evaluation, and failures of a gateway's clients.
 
 use weft_proto::traffic_names::CLIENTS as CLIENT_SOURCE;
+use weft_proto::v1;
 
 use super::CallCase;
-use crate::anomalies::{AnomalyKind, traffic_anomalies};
-use crate::explanation::{ExplainStep, StepVerdict};
-use crate::failure_cause;
-use crate::step_kind::{CLIENTS, COMPARISON};
+use crate::explanation::{COUNTED_FAILURES, ExplainStep, StepVerdict};
+use crate::step_kind::{ANSWER, APPLICATION, CLIENTS, COMPARISON, INSTANCES, LIMITS, STABILITY};
+use crate::traffic::{TrafficAnomaly, TrafficFinding};
+use crate::{failure_cause, traffic_step};
 
 /// Maximum age of a failed handshake that is still reported.
 const RECENT_MILLIS: u64 = 30_000;
 
-pub(super) fn add_steps(case: &CallCase<'_>, steps: &mut Vec<ExplainStep>) {
-    let found = anomaly(case);
-    let (clients, comparison) = match found {
-        Some(step) if step.kind == CLIENTS.id => (Some(step), None),
-        other => (failed_handshake(case), other),
+/// Adds the finding that concerns the call to `steps`, and returns its evidence.
+pub(super) fn add_steps(
+    case: &CallCase<'_>,
+    steps: &mut Vec<ExplainStep>,
+) -> Option<v1::FindingEvidence> {
+    let found = finding(case);
+    if let Some((finding, anomaly)) =
+        found.filter(|(_, anomaly)| anomaly.check_id == "gateways.handshakes")
+    {
+        let step = CLIENTS
+            .failed(anomaly.detail_with_change())
+            .observed()
+            .because("call.changed");
+        steps.insert(
+            0,
+            step.with_remedy(&anomaly.remedy).partly(!anomaly.is_outage),
+        );
+        return Some(finding.evidence.clone());
+    }
+    steps.splice(..0, failed_handshake(case));
+    let (finding, anomaly) = found?;
+    let is_own = *anomaly == finding.cause;
+    if let Some(limit) = finding.limit.as_ref().filter(|_| is_own) {
+        super::answer::show_limit(steps, limit);
+    }
+    let mut step = traffic_step::step(finding, anomaly);
+    let is_failed = |step: &ExplainStep| step.verdict == StepVerdict::Failed;
+    // These steps describe what the caller sees, whereas the other steps have found a fault in the mesh itself.
+    let is_symptom = |step: &ExplainStep| {
+        let can_be_caused = [INSTANCES.id, LIMITS.id, STABILITY.id].contains(&step.kind);
+        step.kind == ANSWER.id
+            || (step.kind == APPLICATION.id && step.reason != "proxy.no_application")
+            || (!is_own && can_be_caused)
     };
-    steps.splice(..0, clients);
-    // If another step has already failed, the anomaly is only a symptom, so report it as a warning.
-    let has_cause = steps.iter().any(|step| step.verdict == StepVerdict::Failed);
-    steps.extend(comparison.map(|step| {
-        if has_cause {
-            COMPARISON.warning(step.text)
-        } else {
-            step
+    let has_other_cause = steps.iter().any(|step| {
+        is_failed(step) && (!is_symptom(step) || (is_own && finding.is_recorded_by_proxy))
+    });
+    let symptom = steps
+        .iter_mut()
+        .filter(|step| is_failed(step))
+        .min_by_key(|step| step.reason == COUNTED_FAILURES);
+    match symptom {
+        Some(_) if has_other_cause => steps.push(COMPARISON.warning(step.text)),
+        Some(symptom) if is_own => {
+            symptom.text = step.text;
+            symptom.remedy = step.remedy;
+            symptom.is_root_cause = true;
         }
-    }));
+        _ => {
+            // The evaluation keeps a finding for some seconds after the last failure.
+            if anomaly.check_id == "calls.failing" && case.traffic.is_proven() && symptom.is_none()
+            {
+                step.verdict = StepVerdict::Warning;
+            }
+            if is_own && finding.is_recorded_by_proxy && finding.limit.is_none() {
+                step.remedy = super::failure::watch_failures(case);
+            }
+            step.is_root_cause = is_failed(&step) || symptom.is_some() || !finding.is_stop();
+            steps.push(step);
+        }
+    }
+    Some(finding.evidence.clone())
 }
 
-fn anomaly(case: &CallCase<'_>) -> Option<ExplainStep> {
-    let cluster = &case.facts.cluster;
-    let mut all =
-        traffic_anomalies(cluster.observations, cluster.changes, cluster.shows_service).into_iter();
-    let anomaly = all.find(|one| {
-        one.source.eq_ignore_ascii_case(&case.caller.name)
-            && (one.destination.is_empty() || one.destination.eq_ignore_ascii_case(&case.upstream))
-    })?;
-    let change = match &*anomaly.change {
-        "" => String::new(),
-        change => format!("; last change before: {change}"),
+/// Returns the finding that concerns the call, and the call's own anomaly in that finding.
+fn finding<'a>(case: &CallCase<'a>) -> Option<(&'a TrafficFinding, &'a TrafficAnomaly)> {
+    let destinations = case.called_services();
+    let is_of_call = |anomaly: &&TrafficAnomaly| {
+        anomaly.source.eq_ignore_ascii_case(&case.caller.name)
+            && (anomaly.destination.is_empty()
+                || destinations
+                    .iter()
+                    .any(|name| name.eq_ignore_ascii_case(&anomaly.destination)))
     };
-    let text = format!("{}{change}", anomaly.detail);
-    if anomaly.kind == AnomalyKind::Status
-        && change.is_empty()
-        && let Some(step) = super::hidden_cause::failing_dependency(case, &text)
-    {
-        return Some(step.observed().partly(!anomaly.is_outage));
-    }
-    let step = match anomaly.kind {
-        AnomalyKind::Failing => return None,
-        AnomalyKind::Stopped | AnomalyKind::Slow => COMPARISON.warning(text),
-        AnomalyKind::Handshakes => CLIENTS.failed(text).observed(),
-        AnomalyKind::Routing | AnomalyKind::Status => COMPARISON.failed(text).observed(),
-    };
-    Some(
-        step.because("call.changed")
-            .with_remedy(anomaly.remedy)
-            .partly(!anomaly.is_outage),
-    )
+    let mut findings = case.facts.cluster.traffic_findings.iter();
+    let (finding, anomaly) =
+        findings.find_map(|finding| Some((finding, finding.anomalies().find(is_of_call)?)))?;
+    // A change or a probe has shown that the recorded failures are over, and the other steps say so.
+    let is_repaired = case.traffic.has_outdated_failures
+        && matches!(
+            anomaly.check_id,
+            "calls.failing" | "calls.denied" | "calls.refused" | "calls.protocol"
+        );
+    (!is_repaired).then_some((finding, anomaly))
 }
 
 /// Reports a recent failed handshake if no request has succeeded. A single failure is enough, because the failing

@@ -2,18 +2,19 @@
 //!
 //! Maps each reason ID to a step and a remedy. Failures that predate a relevant catalog change are ignored.
 
-use serde_json::{Value, json};
+use serde_json::json;
 use weft_base::ShellCommand;
 use weft_catalog::config_entry::{Kind, ParsedConfigEntry};
 
-use super::answer::{has_limits, not_listening};
+use super::answer::not_listening;
 use super::wrong_protocol::{is_http2, recognized, unreadable};
 use super::{CallCase, intention, proxies, terminating};
 use crate::explanation::{ExplainStep, StepVerdict};
 use crate::failure_cause::status_text;
 use crate::instance_fault;
+use crate::limits::reached_limit;
 use crate::observed::ObservedFailure;
-use crate::remedy::{change_entry, on_node, read_entry, set_field};
+use crate::remedy::{on_node, set_field};
 use crate::step_kind::{
     ANSWER, APPLICATION, CERTIFICATE, CONNECTION, INSTANCES, LIMITS, PROXIES, UPSTREAM,
 };
@@ -68,7 +69,6 @@ pub(super) fn failure_step(
         | "proxy.connect_timeout"
         | "proxy.connect_waited"
         | "proxy.tunnel_lost" => not_reachable(case, &failure),
-        "proxy.timeout" => too_slow(case, &failure),
         "proxy.client_gone" => client_gone(case, &failure, &place),
         // An application that expects HTTP/1 closes the connection when it receives HTTP/2.
         "proxy.application_gone" if is_http2(case) && case.traffic.is_failing() => {
@@ -94,23 +94,8 @@ pub(super) fn failure_step(
                 "Protocol",
                 json!("tcp"),
             )),
-        "proxy.rate" => LIMITS
-            .failed(format!(
-                "{} receives more requests than its RateLimits allow",
-                case.destination.name
-            ))
-            .because(reason)
-            .decided_by(defaults_entry(case, &case.destination.name))
-            .with_remedy(set_field(
-                case.facts.cluster.reader,
-                Kind::ServiceDefaults,
-                &case.destination.name,
-                "RateLimits",
-                json!(null),
-            )),
-        "proxy.limit" | "proxy.pending" | "proxy.handshakes" | "proxy.tunnels" => {
-            limit_reached(case, &failure)
-        }
+        "proxy.timeout" | "proxy.rate" | "proxy.limit" | "proxy.pending" | "proxy.handshakes"
+        | "proxy.tunnels" => limit_reached(case, &failure),
         "proxy.identity" | "proxy.unproven" => certificate_refused(case, &failure),
         _ if reason.starts_with("tls.") || reason.starts_with("identity.") => {
             certificate_refused(case, &failure)
@@ -255,54 +240,19 @@ fn request_name(failure: &ObservedFailure<'_>) -> String {
     }
 }
 
+/// Builds the step for an error of the application. Whether the cause is in that application, in one of its instances
+/// or in a dependency is left to the evaluation of the traffic, which needs more than one failure.
 fn bad_status(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> ExplainStep {
-    if let Some(step) = bad_instance(case, failure) {
-        return step;
-    }
     let text = format!(
-        "{} answers {} with {}",
+        "the application {} answers {} with {}; there are too few failures to tell whether the cause is there",
         case.destination.name,
         request_name(failure),
         status_text(failure.request)
     );
-    super::hidden_cause::failing_dependency(case, &text).unwrap_or_else(|| {
-        ANSWER
-            .failed(format!("{text}, so the cause is in the application"))
-            .because("call.failures")
-            .with_remedy(watch_failures(case))
-    })
-}
-
-/// Returns a failed step if a single instance causes all failures while the other instances respond normally.
-fn bad_instance(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> Option<ExplainStep> {
-    let traffic = &case.traffic;
-    let id = traffic.failing_proxy.filter(|_| !traffic.is_failing())?;
-    let proxies = &case.destination.proxies;
-    let proxy = proxies.iter().find(|proxy| proxy.id() == id)?;
-    if proxies.len() < 2 {
-        return None;
-    }
-    let node = case.facts.cluster.node_name(proxy.node());
-    let instance = match proxy.destination_id() {
-        "" => proxy.id(),
-        id => id,
-    };
-    let text = format!(
-        "{instance} on {node} answers {} with {}, and other instances of {} do not",
-        request_name(failure),
-        status_text(failure.request),
-        case.destination.name
-    );
-    // Maintenance mode sends the instance's traffic to the other instances until it is repaired.
-    let command = ShellCommand::new("weft maint -enable")
-        .flag("service", instance)
-        .to_string();
-    Some(
-        ANSWER
-            .failed(text)
-            .because("call.failures")
-            .with_remedy(on_node(&command, &node)),
-    )
+    ANSWER
+        .failed(text)
+        .because("call.failures")
+        .with_remedy(watch_failures(case))
 }
 
 /// Returns a failed step if the caller's proxy has no endpoints although the catalog lists an instance.
@@ -500,57 +450,24 @@ fn not_reachable(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> ExplainS
         ))
 }
 
-fn too_slow(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> ExplainStep {
-    let destination = &case.destination.name;
-    let reader = case.facts.cluster.reader;
-    let took = failure.request.took_micros / 1_000;
-    let routes = case.chain.routes.iter();
-    let mut limited = routes.filter(|route| route.timeout_millis > 0);
-    // The caller's proxy enforces the route timeout, and the destination's proxy enforces the service timeout.
-    let route = limited.find(|route| route.timeout_millis <= took.saturating_add(100));
-    let text = format!(
-        "{destination} needs more than {took} ms for {}, and the timeout is shorter",
-        request_name(failure)
-    );
-    let step = ANSWER.failed(text).because("proxy.timeout");
-    match route {
-        Some(route) => {
-            let entry = super::routing::chain_entry(case);
-            let kind = entry.map_or(Kind::ServiceResolver, |entry| entry.kind);
-            let longer = json!(format!("{}ms", route.timeout_millis.max(took) * 4));
-            let remedy = change_entry(reader, kind, &case.upstream, |entry| {
-                replace_members(entry, "RequestTimeout", &longer);
-            });
-            step.decided_by(entry).with_remedy(remedy)
-        }
-        None => step
-            .decided_by(defaults_entry(case, destination))
-            .with_remedy(set_field(
-                reader,
-                Kind::ServiceDefaults,
-                destination,
-                "LocalRequestTimeoutMs",
-                json!(took.max(1_000) * 4),
-            )),
-    }
-}
-
-/// Recursively replaces the value of every existing field called `name`.
-fn replace_members(value: &mut Value, name: &str, content: &Value) {
-    match value {
-        Value::Object(members) => {
-            if let Some(member) = members.get_mut(name) {
-                *member = content.clone();
-            }
-            let members = members.values_mut();
-            members.for_each(|member| replace_members(member, name, content));
-        }
-        Value::Array(items) => {
-            let items = items.iter_mut();
-            items.for_each(|item| replace_members(item, name, content));
-        }
-        _ => {}
-    }
+/// Builds the step for a request that has reached a timeout or another limit.
+fn limit_reached(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> ExplainStep {
+    let request = failure.request;
+    let Some(limit) = reached_limit(&case.facts.cluster, request) else {
+        return as_recorded(failure);
+    };
+    let step = match request.reason.as_str() {
+        "proxy.timeout" => ANSWER.failed(format!(
+            "{} does not answer {} in time: {}",
+            case.destination.name,
+            request_name(failure),
+            limit.text
+        )),
+        _ => LIMITS.failed(limit.text),
+    };
+    step.because(&*request.reason)
+        .decided_by(limit.entry)
+        .with_remedy(limit.remedy)
 }
 
 fn closed(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> ExplainStep {
@@ -563,37 +480,8 @@ fn closed(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> ExplainStep {
         .failed(text)
         .because(&*failure.request.reason)
         .with_remedy(format!(
-            "find the cause in the log of {name}: it may have crashed"
+            "find the cause in the log of {name}, which has failed on the request or expects another protocol, such as TLS"
         ))
-}
-
-fn limit_reached(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> ExplainStep {
-    let request = failure.request;
-    let caller = &case.caller.name;
-    let destination = &case.destination.name;
-    let (service, limit) = if request.outbound {
-        (caller, "Limits in UpstreamConfig")
-    } else {
-        (destination, "MaxInboundConnections")
-    };
-    let entry = defaults_entry(case, service);
-    if request.outbound && !entry.is_some_and(has_limits) {
-        let place = format!("limits in config of the upstream {}", case.upstream);
-        return LIMITS
-            .failed(format!(
-                "{caller} has more concurrent calls to {destination} than {place} allow"
-            ))
-            .because(&*request.reason)
-            .with_remedy(format!("raise {place} of {caller}, and register it again"));
-    }
-    let command = read_entry(Kind::ServiceDefaults, service);
-    LIMITS
-        .failed(format!(
-            "{caller} has more concurrent calls to {destination} than {limit} of {service} allows"
-        ))
-        .because(&*request.reason)
-        .decided_by(entry)
-        .with_remedy(format!("raise {limit}: {command}"))
 }
 
 fn certificate_refused(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> ExplainStep {

@@ -1,15 +1,13 @@
 //! Detects root causes that are easily mistaken for an application or firewall fault.
 
-use weft_base::ShellCommand;
-use weft_proto::traffic_names::is_service;
 use weft_proto::v1;
 
 use super::CallCase;
-use crate::explanation::{COUNTED_FAILURES, ExplainStep};
-use crate::failure_cause::{exhausted_resource, failure_cause};
+use crate::explanation::ExplainStep;
+use crate::failure_cause::exhausted_resource;
 use crate::observed::STEP_MILLIS;
 use crate::remedy::on_node;
-use crate::step_kind::{ANSWER, CONNECTION, LIMITS};
+use crate::step_kind::{CONNECTION, LIMITS};
 
 /// Maximum age of a failure that still counts as recent.
 const RECENT_MILLIS: u64 = 15_000;
@@ -55,38 +53,6 @@ pub(super) fn exhausted_proxy(case: &CallCase<'_>) -> Option<ExplainStep> {
             .about("system")
             .observed()
             .partly(case.traffic.most_succeed),
-    )
-}
-
-/// Returns a failed step if the destination's own calls to another service are also failing. `symptom` describes what
-/// the destination's callers observe.
-pub(super) fn failing_dependency(case: &CallCase<'_>, symptom: &str) -> Option<ExplainStep> {
-    let name = &case.destination.name;
-    let onward = recent_failures(case)
-        .map(|(_, request)| request)
-        .filter(|request| {
-            let is_failure = !request.method.is_empty() || request.progress.is_empty();
-            is_failure
-                && request.source == *name
-                && request.destination != *name
-                && is_service(&request.destination)
-                && (case.facts.cluster.shows_service)(&request.destination)
-        });
-    let latest = onward.max_by_key(|request| request.began_millis)?;
-    let text = format!(
-        "{symptom}, and calls from {name} to {} fail too: {}",
-        latest.destination,
-        failure_cause(latest)
-    );
-    let command = ShellCommand::new("weft explain call")
-        .arg(name)
-        .arg(&latest.destination)
-        .to_string();
-    Some(
-        ANSWER
-            .failed(text)
-            .because(COUNTED_FAILURES)
-            .with_remedy(command),
     )
 }
 

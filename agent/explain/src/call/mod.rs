@@ -130,7 +130,7 @@ pub fn explain_call(facts: &CallFacts<'_>) -> Explanation {
     let for_containers = [scope::step(&case), answer::published_port(&case)];
     steps.splice(at..at, for_containers.into_iter().flatten());
     steps.splice(..0, hidden_cause::exhausted_proxy(&case));
-    comparison::add_steps(&case, &mut steps);
+    let evidence = comparison::add_steps(&case, &mut steps);
     let idle_caller = steps
         .iter()
         .find(|step| step.kind == CALLER.id && step.verdict == StepVerdict::Unknown)
@@ -164,6 +164,7 @@ pub fn explain_call(facts: &CallFacts<'_>) -> Explanation {
     };
     Explanation::conclude(question, steps, true, success)
         .require_success(has_success, unconfirmed_summary)
+        .with_evidence(evidence)
 }
 
 /// Returns the summary for a working call.
@@ -278,6 +279,12 @@ fn evaluated_steps(case: &CallCase<'_>) -> Vec<ExplainStep> {
             Some(step) => step.is_observed |= found.verdict == StepVerdict::Failed,
             None => steps.push(found),
         }
+    }
+    let failure = case.traffic.failure;
+    if let Some(limit) = failure
+        .and_then(|failure| crate::limits::reached_limit(&case.facts.cluster, failure.request))
+    {
+        answer::show_limit(&mut steps, &limit.text);
     }
     steps
 }

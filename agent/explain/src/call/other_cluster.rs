@@ -300,7 +300,7 @@ impl RemoteCall<'_, '_> {
         let text = match request.status {
             0 => format!("calls to {service} of {place} fail: {detail}"),
             status if reason.is_empty() => format!(
-                "{service} of {place} answers with status {status}, so the cause is in the application"
+                "the application {service} of {place} answers with status {status}; weft check in that cluster shows the cause"
             ),
             status => format!("calls to {service} of {place} end with status {status}: {detail}"),
         };

@@ -9,12 +9,9 @@ use weft_cluster::ChangedKind;
 
 use super::wrong_protocol::is_http2;
 use super::{CallCase, failure};
+use crate::limits::{LOCAL_TIMEOUT_MILLIS, TIMEOUT_DELAY_MILLIS};
 use crate::observed::ObservedFailure;
 
-/// Default of `LocalRequestTimeoutMs`.
-const LOCAL_TIMEOUT_MILLIS: u64 = 15_000;
-/// Maximum delay between a timeout expiring and the proxy aborting the request, in milliseconds.
-const TIMEOUT_DELAY_MILLIS: u64 = 100;
 /// Time for a change to reach the proxies, in milliseconds.
 const PROPAGATION_MILLIS: u64 = 1_000;
 

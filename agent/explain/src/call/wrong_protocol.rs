@@ -29,7 +29,7 @@ pub(super) fn recognized(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> 
     let closes_without_response = has("closes the connection");
     if closes_without_response && !is_http2(case) {
         let text = format!(
-            "{destination} closes connections without a response: it crashes, or its protocol is not {}",
+            "{destination} closes connections without a response: it crashes, expects TLS, or its protocol is not {}",
             case.chain.protocol
         );
         let remedy = format!("find the cause in the log of {destination}");

@@ -107,6 +107,7 @@ impl LockedKey {
                 changed_millis: 0,
                 changes: &[],
                 observations: &v1::ObserveReply::default(),
+                traffic_findings: &[],
                 shows_service: &|_| true,
                 shows_node: &|_| true,
             },

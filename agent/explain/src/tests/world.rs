@@ -437,6 +437,7 @@ impl TestWorld {
             changed_millis: self.changed_millis,
             changes: &self.changes,
             observations: &self.observations,
+            traffic_findings: &[],
             shows_service: &is_shown,
             shows_node: &is_shown,
         }

@@ -38,8 +38,8 @@ pub(crate) fn is_change_readable(
                 && (change.is_node_check || may_read(AclResource::Service, name))
         }
         ChangedKind::Node => may_read(AclResource::Node, name),
-        // Leader changes require no permission, like `/v1/status/leader`.
-        ChangedKind::Leader => true,
+        // Leader changes require no permission, like `/v1/status/leader`. A restore reveals no record.
+        ChangedKind::Leader | ChangedKind::Restore => true,
         ChangedKind::Acl => may_read(AclResource::Acl, ""),
         ChangedKind::Ca => {
             let cut_off = SpiffeId::parse(name).ok();

@@ -2,6 +2,8 @@
 
 use serde::Deserialize;
 
+use super::findings::FindingEvidenceEntry;
+
 /// The explanation of a call, a request, a DNS name, a service's health or a lock.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
@@ -16,6 +18,7 @@ pub struct ExplanationResponse {
     pub cause: String,
     pub remedy: String,
     pub steps: Vec<ExplanationStepEntry>,
+    pub evidence: Option<FindingEvidenceEntry>,
 }
 
 /// One step of an explanation.

@@ -1,6 +1,6 @@
 //! Responses of `/v1/agent/findings` and `/v1/internal/ui/diagnostics`.
 
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use crate::observation::ObservationCoverage;
 
@@ -61,4 +61,29 @@ pub struct FindingSubjectEntry {
     pub name: String,
     /// The calling service, if `kind` is `call`.
     pub source: String,
+}
+
+/// The measurements behind a finding about traffic, and their limits.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct FindingEvidenceEntry {
+    /// `high`, `medium` or `low`.
+    pub confidence: String,
+    /// 0 if the anomaly is older than the traffic that was compared.
+    pub began_millis: u64,
+    /// Sentences with the figures before and after.
+    pub observations: Vec<String>,
+    /// Catalog changes just before the anomaly began, most relevant first.
+    pub changes: Vec<EvidenceChangeEntry>,
+    /// Sentences about what could not be observed.
+    pub gaps: Vec<String>,
+    /// Services that suffer from the anomaly through observed calls.
+    pub affected: Vec<String>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct EvidenceChangeEntry {
+    pub at_millis: u64,
+    pub summary: String,
 }

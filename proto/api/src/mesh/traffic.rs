@@ -61,6 +61,27 @@ pub struct ClusterTrafficResponse {
     /// Traffic that gateways received from clients. These requests also appear in `calls`, with the gateway as the
     /// source.
     pub clients: Vec<ClusterCallEntry>,
+    /// Start of the first step.
+    pub from_millis: u64,
+    pub step_seconds: u64,
+    /// Start of the oldest history of any agent. 0 if the response does not come from the history.
+    pub retained_since_millis: u64,
+    /// For each step, whether any agent recorded traffic or its absence.
+    pub covered: Vec<bool>,
+    /// The traffic that the selected service received in each step.
+    pub received: Vec<ReceivedStepEntry>,
+}
+
+/// The traffic that a service received in one step.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct ReceivedStepEntry {
+    pub requests: u64,
+    pub failures: u64,
+    pub refusals: u64,
+    pub client_errors: u64,
+    pub p50_millis: Option<f64>,
+    pub p99_millis: Option<f64>,
 }
 
 /// The traffic between two services in the whole datacenter.

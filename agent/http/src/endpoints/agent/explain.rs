@@ -16,8 +16,8 @@ use weft_config::definition::CONTAINER_META;
 use weft_explain::is_current;
 use weft_explain::{
     CallFacts, ClusterFacts, DnsFacts, DnsSubject, Explanation, KubernetesTarget, LockFacts,
-    OutsideTarget, explain_call, explain_dns, explain_health, explain_lock, explain_outside,
-    explain_request, explain_without_proxy, is_placeholder, services_of_request,
+    OutsideTarget, TrafficFinding, explain_call, explain_dns, explain_health, explain_lock,
+    explain_outside, explain_request, explain_without_proxy, is_placeholder, services_of_request,
 };
 use weft_pod_records::ClusterKeys;
 use weft_proto::ids::UnixMillis;
@@ -25,6 +25,7 @@ use weft_proto::service_name::ServiceName;
 use weft_proto::v1;
 
 use self::recent_changes::visible_changes;
+use crate::endpoints::ui::observation::evaluation;
 use crate::endpoints::ui::observation::visibility::hide_paths;
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
@@ -130,10 +131,12 @@ pub(crate) async fn call(call: ApiCall) -> Result<ApiReply, ApiError> {
     }
     let changed_millis = last_change(&call, &[source, destination, ALL_PROXIES]);
     let changes = &visible_changes(&call, &[source, destination]);
+    let traffic_findings = &traffic_findings(&call).await;
     let explanation = with_facts(&call, has_leader, &observations, |cluster| {
         explain_call(&CallFacts {
             cluster: ClusterFacts {
                 changed_millis,
+                traffic_findings,
                 changes,
                 ..*cluster
             },
@@ -342,9 +345,15 @@ pub(crate) async fn health(call: ApiCall) -> Result<ApiReply, ApiError> {
         .await
     };
     let changes = &visible_changes(&call, &[&service]);
+    let traffic_findings = &if nodes_of(&call, &[&service]).is_empty() {
+        Vec::new()
+    } else {
+        traffic_findings(&call).await
+    };
     let explanation = with_facts(&call, has_leader, &observations, |cluster| {
         explain_health(
             &ClusterFacts {
+                traffic_findings,
                 changes,
                 ..*cluster
             },
@@ -375,6 +384,14 @@ pub(crate) async fn lock(call: ApiCall) -> Result<ApiReply, ApiError> {
         })
     });
     Ok(reply(&explanation))
+}
+
+/// Returns the findings that `weft check` shows too. An agent that cannot collect observations has none.
+async fn traffic_findings(call: &ApiCall) -> Vec<TrafficFinding> {
+    let evaluation = evaluation::current(call).await;
+    evaluation
+        .map(|(evaluation, _)| evaluation.findings)
+        .unwrap_or_default()
 }
 
 fn reply(explanation: &Explanation) -> ApiReply {
@@ -608,13 +625,7 @@ async fn observe_until(
         let step = deps.clock.wall().get() / STEP_MILLIS;
         let request = v1::ObserveRequest {
             traffic: Some(v1::TrafficQuery {
-                // Read the longer history only for a single service, where current traffic is compared with earlier
-                // traffic.
-                from_step: step.saturating_sub(if service.is_empty() {
-                    STEPS
-                } else {
-                    weft_explain::HISTORY_STEPS
-                }),
+                from_step: step.saturating_sub(STEPS),
                 until_step: step + 1,
                 service: service.to_ascii_lowercase(),
             }),
@@ -702,6 +713,7 @@ fn with_facts<T>(
         now,
         changed_millis: 0,
         changes: &[],
+        traffic_findings: &[],
         observations,
         shows_service: &|key: &str| {
             shows(

@@ -3,8 +3,6 @@
 //! Servers record the changes while applying the Raft log. This module filters them by the request's parameters and the
 //! caller's permissions.
 
-use std::sync::Arc;
-
 use weft_catalog::acl::AclAccess;
 use weft_catalog::config_entry::Kind;
 use weft_catalog::{ReadTrace, StateReader};
@@ -66,25 +64,6 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
         });
     });
     Ok(call.mark_filtered(reply))
-}
-
-/// Returns the changes since `millis` (Unix time) that the caller may read, newest first.
-pub(super) fn visible_since(
-    call: &ApiCall,
-    millis: u64,
-) -> Result<Vec<Arc<CatalogChange>>, ApiError> {
-    let mut changes = observer(call)?
-        .changes(&ChangeQuery {
-            limit: usize::MAX,
-            ..ChangeQuery::default()
-        })
-        .changes;
-    changes.retain(|change| {
-        change.at_millis >= millis
-            && service_of(change).is_none_or(|name| may_see_namespace(call, name))
-            && may_see_change(call, change)
-    });
-    Ok(changes)
 }
 
 fn may_see_change(call: &ApiCall, change: &CatalogChange) -> bool {

@@ -11,6 +11,7 @@ use weft_proto::json::JsonWriter;
 use weft_proto::service_name::WILDCARD;
 use weft_proto::v1;
 
+use super::visibility::may_tap;
 use super::{ExpectedNodes, observe};
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
@@ -100,7 +101,13 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
     };
     let hidden: Vec<_> = rows
         .iter()
-        .map(|(_, finding)| (!shows_details(finding)).then(|| without_details(finding, how_to_see)))
+        .map(|(_, finding)| {
+            if shows_details(finding) {
+                without_route(&call, finding)
+            } else {
+                Some(without_details(finding, how_to_see))
+            }
+        })
         .collect();
     let findings: Vec<_> = rows
         .iter()
@@ -126,8 +133,23 @@ fn without_details(finding: &v1::ObservedFinding, how_to_see: &str) -> v1::Obser
         hint: how_to_see.to_owned(),
         subject: None,
         suspects: Vec::new(),
+        evidence: None,
+        unhealthy_services: Vec::new(),
         ..finding.clone()
     }
+}
+
+/// Returns the finding without its route, or `None` if the finding has no route that the caller may not see.
+fn without_route(call: &ApiCall, finding: &v1::ObservedFinding) -> Option<v1::ObservedFinding> {
+    let ends = finding
+        .subject
+        .as_ref()
+        .map_or(["", ""], |subject| [&*subject.source, &*subject.name]);
+    (!finding.route.is_empty() && !may_tap(call, ends)).then(|| {
+        let mut hidden = finding.clone();
+        weft_explain::hide_route(&finding.route, &mut hidden.detail, hidden.evidence.as_mut());
+        hidden
+    })
 }
 
 /// A diagnostic finding in the response, with its relationship to other findings.
@@ -182,6 +204,7 @@ fn write_finding(
             &finding.subject.clone().unwrap_or_default(),
         );
         json.key("Suspects").list(&finding.suspects, write_subject);
+        weft_explain::write_evidence(json, finding.evidence.as_ref());
         match place.caused_by {
             Some(position) => json.key("CausedBy").number(position as u64),
             None => json.key("CausedBy").null(),
@@ -189,7 +212,7 @@ fn write_finding(
     });
 }
 
-fn write_subject(json: &mut JsonWriter, subject: &v1::FindingSubject) {
+pub(super) fn write_subject(json: &mut JsonWriter, subject: &v1::FindingSubject) {
     json.object(|json| {
         json.key("Kind").string(&subject.kind);
         json.key("Name").string(&subject.name);

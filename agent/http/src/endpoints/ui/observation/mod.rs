@@ -12,7 +12,9 @@ pub(crate) mod chain;
 pub(crate) mod chain_routes;
 pub(crate) mod changes;
 pub(crate) mod diagnostics;
+pub(crate) mod evaluation;
 pub(crate) mod events;
+mod history;
 mod outside_calls;
 pub(crate) mod proxies;
 pub(crate) mod refusals;
@@ -20,6 +22,7 @@ mod reports;
 pub(crate) mod tap;
 pub(crate) mod traffic;
 mod traffic_counts;
+mod traffic_details;
 pub(crate) mod visibility;
 
 use std::borrow::Cow;

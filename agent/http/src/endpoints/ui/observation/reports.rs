@@ -21,6 +21,8 @@ use crate::request::error::ApiError;
 
 /// Interval between polls of the servers.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Maximum time to wait for the agents to read their history.
+const HISTORY_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Selects the nodes that must report for a response to be complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,6 +31,8 @@ pub(crate) enum ExpectedNodes {
     WithProxies,
     /// All nodes with a live agent.
     WithAgents,
+    /// Both kinds of nodes. A node can have a history even if it no longer has a proxy.
+    WithHistory,
 }
 
 /// Agent reports collected for a single API response.
@@ -65,18 +69,33 @@ pub(crate) async fn observe(
     let observer = observer(call)?;
     let expected = expected_nodes(call, expected);
     let give_up_at = api.observed.note_request(api.deps.clock.monotonic());
+    let history_until = api.deps.clock.monotonic() + HISTORY_TIMEOUT;
     loop {
         let mut found = observer.observe(request.clone()).await;
         hide_paths(call, &mut found.reply);
+        let current = found
+            .reply
+            .reports
+            .iter()
+            .filter(|report| weft_explain::is_current(report, found.reply.now_millis));
+        let current: BTreeMap<String, &v1::NodeReport> = current
+            .map(|report| (report.node_name.to_ascii_lowercase(), report))
+            .collect();
+        let lacks_history =
+            |report: &v1::NodeReport| request.history.is_some() && report.history.is_none();
         let has_reported = |node: &str| {
-            let mut reports = found.reply.reports.iter();
-            reports.any(|report| {
-                report.node_name.eq_ignore_ascii_case(node)
-                    && weft_explain::is_current(report, found.reply.now_millis)
-            })
+            current
+                .get(&node.to_ascii_lowercase())
+                .is_some_and(|report| !lacks_history(report))
         };
-        let is_complete = expected.values().all(|node| has_reported(node));
-        if is_complete || api.deps.clock.monotonic() >= give_up_at {
+        let now = api.deps.clock.monotonic();
+        let awaits_report =
+            now < give_up_at && expected.keys().any(|node| !current.contains_key(node));
+        let awaits_history = now < history_until
+            && current
+                .values()
+                .any(|report| report.keeps_history && lacks_history(report));
+        if !awaits_report && !awaits_history {
             let visible = expected.into_values().filter(|node| {
                 let guard = &call.guard;
                 guard.allows(AclResource::Node, node.as_bytes(), AclAccess::Read)
@@ -85,8 +104,9 @@ pub(crate) async fn observe(
                 let reported = has_reported(&node);
                 (node, reported)
             });
+            let nodes = nodes.collect();
             return Ok(ApiObservations {
-                nodes: nodes.collect(),
+                nodes,
                 reply: found.reply,
                 unreachable: found.unreachable,
                 pending: Vec::new(),
@@ -110,6 +130,13 @@ fn expected_nodes(call: &ApiCall, expected: ExpectedNodes) -> BTreeMap<String, S
                 .filter(|row| row.service.kind == CONNECT_PROXY);
             proxies
                 .map(|row| by_name(weft_mesh::agent_node(row.node)))
+                .collect()
+        }
+        ExpectedNodes::WithHistory => {
+            let kinds = [ExpectedNodes::WithProxies, ExpectedNodes::WithAgents];
+            kinds
+                .into_iter()
+                .flat_map(|kind| expected_nodes(call, kind))
                 .collect()
         }
         ExpectedNodes::WithAgents => {

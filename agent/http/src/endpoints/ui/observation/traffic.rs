@@ -5,15 +5,17 @@ use std::collections::BTreeMap;
 
 use weft_proto::duration;
 use weft_proto::json::JsonWriter;
+use weft_proto::traffic::{HISTORY_SECONDS, finest_step_seconds};
 use weft_proto::traffic_names::CLIENTS;
 use weft_proto::v1;
 
 use super::traffic_counts::{
     CallMetrics, CallTraffic, STEP_SECONDS, STEPS_MAX, TrafficWindow, calls, received, take_clients,
 };
+use super::traffic_details::{InstancesByCall, instances_by_call, write_signals};
 use super::visibility::is_call_listed;
 use super::{
-    ExpectedNodes, invalid, may_read_service, may_see_call, number, observe, service_name,
+    ExpectedNodes, history, invalid, may_read_service, may_see_call, number, observe, service_name,
     service_parameter, write_decimal,
 };
 use crate::request::call::ApiCall;
@@ -24,20 +26,50 @@ use crate::request::reply::ApiReply;
 const CALLS_MAX: usize = 5_000;
 /// Default window length in steps (one minute).
 const STEPS: u64 = 4;
+/// The step lengths of a window in the history, and the maximum number of its steps.
+const STORED_STEP_SECONDS: [u64; 4] = [15, 60, 300, 900];
+const STORED_STEPS_MAX: u64 = 96;
 
 /// A (source, destination) pair and its traffic metrics.
 type CallRow = ((String, String), CallTraffic);
 
 pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
-    let window = window(&call)?;
+    let now = call.api.deps.clock.wall().get();
+    let window = window(&call, now)?;
     let service = service_parameter(&call, "service");
+    let by_instance = groups_by_instance(&call)?;
+    let is_stored = !is_current(&window, now);
+    let stored = is_stored.then(|| v1::HistoryQuery {
+        service: service.clone(),
+        ..history::query(
+            now,
+            window.step_seconds,
+            window.first..=window.first + window.steps - 1,
+        )
+    });
     let request = v1::ObserveRequest {
-        traffic: Some(window.query(&service)),
+        traffic: (!is_stored).then(|| window.query(&service)),
+        history: stored,
+        instances_from_step: by_instance.then_some(window.first),
         proxies: true,
         ..v1::ObserveRequest::default()
     };
-    let found = observe(&call, request, ExpectedNodes::WithProxies).await?;
-    let seconds = window.covered_seconds(&found.reply.reports);
+    let expected = if is_stored {
+        ExpectedNodes::WithHistory
+    } else {
+        ExpectedNodes::WithProxies
+    };
+    let found = observe(&call, request, expected).await?;
+    let retained_since = history::retained_since(&found.reply).unwrap_or_default();
+    let covered = window.covered_steps(&found.reply.reports, is_stored);
+    let seconds = if is_stored {
+        history::require_retained(&found.reply, window.until_millis)?;
+        window.stored_seconds(&covered, retained_since, now)
+    } else {
+        window.covered_seconds(&found.reply.reports)
+    };
+    let instances = by_instance.then(|| instances_by_call(&call, &window, &found.reply.instances));
+    let instances = instances.as_ref();
     let mut calls = calls(&window, &found.reply.calls);
     calls.retain(|(source, destination), _| {
         !service.is_empty() || is_call_listed(&call, [source, destination])
@@ -57,12 +89,16 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
         json.object(|json| {
             json.key("FromMillis").number(window.begin_millis(0));
             json.key("UntilMillis").number(window.until_millis);
-            json.key("StepSeconds").number(STEP_SECONDS);
+            json.key("StepSeconds").number(window.step_seconds);
+            json.key("RetainedSinceMillis").number(retained_since);
+            json.key("Covered")
+                .list(&covered, |json, is_covered| json.boolean(*is_covered));
             json.key("Steps").number(window.steps);
-            json.key("Calls")
-                .list(&rows, |json, row| write_call(json, row, &window, seconds));
+            json.key("Calls").list(&rows, |json, row| {
+                write_call(json, row, &window, seconds, instances)
+            });
             json.key("Clients").list(&clients, |json, row| {
-                write_call(json, row, &window, seconds)
+                write_call(json, row, &window, seconds, instances)
             });
             if !service.is_empty() && may_read_service(&call, &service) {
                 json.key("Received").list(
@@ -99,26 +135,50 @@ pub(crate) async fn requests_per_minute(call: &ApiCall) -> BTreeMap<(String, Str
         .collect()
 }
 
-/// Parses `window` and `until`.
-fn window(call: &ApiCall) -> Result<TrafficWindow, ApiError> {
+/// Parses `window` and `until`, and selects the shortest steps that the agents still have for that time.
+fn window(call: &ApiCall, now: u64) -> Result<TrafficWindow, ApiError> {
     let text = call.query.get("window").filter(|text| !text.is_empty());
-    let steps = match text {
-        None => STEPS,
+    let seconds = match text {
+        None => STEPS * STEP_SECONDS,
         Some(text) => {
             let window = duration::parse(text);
             let window = window.map_err(|why| invalid(format!("window {text:?}: {why}")))?;
-            let begun = u64::from(window.subsec_nanos() > 0);
-            (window.as_secs() + begun).div_ceil(STEP_SECONDS).max(1)
+            (window.as_secs() + u64::from(window.subsec_nanos() > 0)).max(1)
         }
     };
-    if steps > STEPS_MAX {
-        return Err(invalid("window: traffic is kept for 15 minutes"));
+    if seconds > HISTORY_SECONDS {
+        return Err(history::out_of_range(
+            "window: traffic is kept for the last 24 hours".to_owned(),
+        ));
     }
-    let now = call.api.deps.clock.wall().get();
     let until = number(call, "until")?.filter(|until| *until > 0);
     // Clamp `until` to the current time, because the client's clock may be ahead.
     let until = until.map_or(now, |until| until.min(now));
-    Ok(TrafficWindow::before(until, steps))
+    let finest = finest_step_seconds((now - until) / 1_000 + seconds);
+    let [.., coarsest] = STORED_STEP_SECONDS;
+    let mut lengths = STORED_STEP_SECONDS.into_iter();
+    let step = lengths
+        .find(|step| *step >= finest && seconds.div_ceil(*step) <= STORED_STEPS_MAX)
+        .unwrap_or(coarsest);
+    Ok(TrafficWindow::with_step(
+        until,
+        seconds.div_ceil(step),
+        step,
+    ))
+}
+
+/// Returns `true` if the agents' regular reports contain the window. The client's `until` may be a step old.
+fn is_current(window: &TrafficWindow, now: u64) -> bool {
+    window.step_seconds == STEP_SECONDS
+        && window.first + 1 >= TrafficWindow::before(now, STEPS_MAX).first
+}
+
+fn groups_by_instance(call: &ApiCall) -> Result<bool, ApiError> {
+    match call.query.get("by").unwrap_or_default() {
+        "" | "service" => Ok(false),
+        "instance" => Ok(true),
+        other => Err(invalid(format!("by {other:?} is not service or instance"))),
+    }
 }
 
 /// Returns the service pairs that the caller may see, with unreadable names masked. Pairs with failures come first, and
@@ -149,7 +209,13 @@ fn rows(call: &ApiCall, calls: BTreeMap<(String, String), CallTraffic>) -> Vec<C
     rows
 }
 
-fn write_call(json: &mut JsonWriter, row: &CallRow, window: &TrafficWindow, seconds: f64) {
+fn write_call(
+    json: &mut JsonWriter,
+    row: &CallRow,
+    window: &TrafficWindow,
+    seconds: f64,
+    instances: Option<&InstancesByCall<'_>>,
+) {
     let ((source, destination), traffic) = row;
     let total = &traffic.total;
     let [requests, failures, refusals] = total.sum();
@@ -183,18 +249,43 @@ fn write_call(json: &mut JsonWriter, row: &CallRow, window: &TrafficWindow, seco
         let subsets = traffic.subsets.iter().filter(|_| traffic.subsets.len() > 1);
         json.key("Subsets")
             .list(subsets, |json, (subset, metrics)| {
-                let [requests, failures, _] = metrics.sum();
                 json.object(|json| {
                     json.key("Subset").string(subset);
-                    json.key("Requests").number(requests);
-                    json.key("Failures").number(failures);
-                    write_decimal(json.key("P50Millis"), metrics.millis_within(0.5));
-                    write_decimal(json.key("P95Millis"), metrics.millis_within(0.95));
-                    write_statuses(json, metrics);
-                    write_series(json, metrics);
+                    write_part(json, metrics);
                 });
             });
+        write_signals(json, total, seconds);
+        if let Some(instances) = instances {
+            let own = instances
+                .get(&(source.as_str(), destination.as_str()))
+                .into_iter()
+                .flatten();
+            json.key("Instances").list(own, |json, (about, metrics)| {
+                json.object(|json| {
+                    json.key("Side").string(if about.outbound {
+                        "source"
+                    } else {
+                        "destination"
+                    });
+                    json.key("Instance").string(&about.instance);
+                    json.key("Node").string(&about.node);
+                    json.key("Version").string(&about.version);
+                    write_part(json, metrics);
+                });
+            });
+        }
     });
+}
+
+/// Writes the traffic of a subset or an instance.
+fn write_part(json: &mut JsonWriter, metrics: &CallMetrics) {
+    let [requests, failures, _] = metrics.sum();
+    json.key("Requests").number(requests);
+    json.key("Failures").number(failures);
+    write_decimal(json.key("P50Millis"), metrics.millis_within(0.5));
+    write_decimal(json.key("P95Millis"), metrics.millis_within(0.95));
+    write_statuses(json, metrics);
+    write_series(json, metrics);
 }
 
 fn write_series(json: &mut JsonWriter, metrics: &CallMetrics) {

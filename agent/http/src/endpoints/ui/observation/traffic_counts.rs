@@ -10,10 +10,9 @@ use weft_proto::v1;
 use weft_proxy::config::AUDITED;
 use weft_proxy::observe::telemetry::{REQUEST_BOUNDS_MICROS, RequestMetrics};
 
-/// Length of one step (time bucket) of the agents' traffic counters.
-pub(super) const STEP_SECONDS: u64 = 15;
-const STEP_MILLIS: u64 = STEP_SECONDS * 1_000;
-/// Number of steps that agents retain (15 minutes).
+/// Length of one step (time bucket) of the agents' current traffic.
+pub(super) const STEP_SECONDS: u64 = weft_proto::traffic::STEP_SECONDS;
+/// Number of steps that agents report without a query of their history (15 minutes).
 pub(super) const STEPS_MAX: u64 = 60;
 /// Prefix of the reason codes for requests that were denied by intentions.
 const INTENTION: &str = "intention.";
@@ -26,22 +25,29 @@ pub(super) struct TrafficWindow {
     pub(super) steps: u64,
     /// End of the window in Unix milliseconds.
     pub(super) until_millis: u64,
+    pub(super) step_seconds: u64,
 }
 
 impl TrafficWindow {
     /// Returns the window of `steps` steps that ends at `until_millis`. The last step may be incomplete.
     pub(super) fn before(until_millis: u64, steps: u64) -> Self {
-        let last = until_millis.saturating_sub(1) / STEP_MILLIS;
+        Self::with_step(until_millis, steps, STEP_SECONDS)
+    }
+
+    /// Like [`Self::before`], with steps of the given length.
+    pub(super) fn with_step(until_millis: u64, steps: u64, step_seconds: u64) -> Self {
+        let last = until_millis.saturating_sub(1) / (step_seconds * 1_000);
         Self {
             first: (last + 1).saturating_sub(steps),
             steps,
             until_millis,
+            step_seconds,
         }
     }
 
     /// Returns the start time of the step at offset `at` in the window, in Unix milliseconds.
     pub(super) fn begin_millis(&self, at: usize) -> u64 {
-        (self.first + at as u64) * STEP_MILLIS
+        (self.first + at as u64) * self.step_seconds * 1_000
     }
 
     pub(super) fn query(&self, service: &str) -> v1::TrafficQuery {
@@ -60,6 +66,47 @@ impl TrafficWindow {
         let end = ends.max().filter(|end| *end > 0);
         let end = end.unwrap_or(self.until_millis).min(self.until_millis);
         end.saturating_sub(begin).max(1_000) as f64 / 1_000.0
+    }
+
+    /// Returns for each step whether an agent has recorded it. `is_stored` is true if the reports answer a history query.
+    pub(super) fn covered_steps(&self, reports: &[v1::NodeReport], is_stored: bool) -> Vec<bool> {
+        let since = reports
+            .iter()
+            .filter(|report| !report.proxies.is_empty())
+            .map(|report| report.traffic_since_millis)
+            .min();
+        let steps = 0..usize::try_from(self.steps).unwrap_or_default();
+        let mut covered =
+            Vec::from_iter(steps.map(|at| {
+                !is_stored && since.is_none_or(|since| self.begin_millis(at + 1) > since)
+            }));
+        let stored = reports
+            .iter()
+            .filter_map(|report| report.history.as_ref())
+            .flat_map(|history| &history.steps);
+        for at in stored.filter_map(|step| self.position(step.number)) {
+            covered[at] = true;
+        }
+        covered
+    }
+
+    /// Returns the number of seconds in the `covered` steps from `since_millis` on. The result is at least 1.
+    pub(super) fn stored_seconds(
+        &self,
+        covered: &[bool],
+        since_millis: u64,
+        now_millis: u64,
+    ) -> f64 {
+        let steps = covered
+            .iter()
+            .enumerate()
+            .filter(|(_, is_covered)| **is_covered);
+        let millis = steps.map(|(at, _)| {
+            self.begin_millis(at + 1)
+                .min(now_millis)
+                .saturating_sub(self.begin_millis(at).max(since_millis))
+        });
+        millis.sum::<u64>().max(1_000) as f64 / 1_000.0
     }
 
     /// Returns the offset of step `number` in the window, or `None` if the step is outside the window.
@@ -89,19 +136,23 @@ pub(super) struct CallMetrics {
     /// Number of connections to a gateway that failed before their first request.
     pub(super) failed_connections: u64,
     pub(super) bytes: u64,
+    pub(super) response_bytes: u64,
+    pub(super) timeouts: u64,
+    pub(super) grpc_statuses: BTreeMap<u32, u64>,
+    pub(super) connections: Option<v1::ConnectionCounts>,
     /// Failure and denial counts, keyed by reason code.
     pub(super) reasons: BTreeMap<String, u64>,
 }
 
 impl CallMetrics {
-    fn empty(window: &TrafficWindow) -> Self {
+    pub(super) fn empty(window: &TrafficWindow) -> Self {
         Self {
             series: vec![StepTotals::default(); usize::try_from(window.steps).unwrap_or_default()],
             ..Self::default()
         }
     }
 
-    fn add_steps(&mut self, window: &TrafficWindow, steps: &[v1::StepCounts]) {
+    pub(super) fn add_steps(&mut self, window: &TrafficWindow, steps: &[v1::StepCounts]) {
         for step in steps {
             let (Some(at), Some(counts)) = (window.position(step.number), &step.counts) else {
                 continue;
@@ -115,7 +166,23 @@ impl CallMetrics {
             self.duration_sum_micros += counts.duration_sum_micros;
             self.last_success_millis = self.last_success_millis.max(counts.last_success_millis);
             self.bytes += counts.bytes;
+            self.response_bytes += counts.response_bytes;
+            self.timeouts += counts.timeouts();
+            self.add_protocol_details(&counts.grpc_statuses, counts.connections.as_ref());
             self.add_reasons(&counts.reasons);
+        }
+    }
+
+    fn add_protocol_details(
+        &mut self,
+        grpc_statuses: &BTreeMap<u32, u64>,
+        connections: Option<&v1::ConnectionCounts>,
+    ) {
+        for (status, count) in grpc_statuses {
+            *self.grpc_statuses.entry(*status).or_default() += count;
+        }
+        if let Some(connections) = connections {
+            self.connections.get_or_insert_default().add(connections);
         }
     }
 
@@ -151,6 +218,9 @@ impl CallMetrics {
         self.duration_sum_micros += other.duration_sum_micros;
         self.last_success_millis = self.last_success_millis.max(other.last_success_millis);
         self.bytes += other.bytes;
+        self.response_bytes += other.response_bytes;
+        self.timeouts += other.timeouts;
+        self.add_protocol_details(&other.grpc_statuses, other.connections.as_ref());
         self.add_reasons(&other.reasons);
     }
 
@@ -288,7 +358,11 @@ pub(super) fn calls(window: &TrafficWindow, series: &[v1::CallSeries]) -> CallsB
         call.subsets
             .retain(|_, counts| counts.sum() != StepTotals::default());
     }
-    calls.retain(|_, call| call.total.sum() != StepTotals::default() || call.total.bytes > 0);
+    calls.retain(|_, call| {
+        call.total.sum() != StepTotals::default()
+            || call.total.bytes > 0
+            || call.total.connections.is_some()
+    });
     calls
 }
 
@@ -363,6 +437,7 @@ mod tests {
         first: 100,
         steps: 4,
         until_millis: 1_560_000,
+        step_seconds: STEP_SECONDS,
     };
 
     /// Builds a `web` to `db` series from `(step number, [requests, failures, refusals])` pairs. The series is inbound
@@ -395,6 +470,7 @@ mod tests {
             subset: subset.unwrap_or_default().to_owned(),
             outbound: subset.is_none(),
             steps: steps.collect(),
+            ..v1::CallSeries::default()
         }
     }
 

@@ -71,7 +71,7 @@ pub(crate) fn may_see_call(call: &ApiCall, source: &str, destination: &str) -> b
 }
 
 /// Returns `true` if the caller has permission to tap the calls between these services.
-pub(super) fn may_tap(call: &ApiCall, ends: [&str; 2]) -> bool {
+pub(crate) fn may_tap(call: &ApiCall, ends: [&str; 2]) -> bool {
     let token = call.guard.authorizer();
     let writes = |resource, name: &str| {
         token

@@ -1,0 +1,265 @@
+//! Links the symptoms of all calls to their deepest cause, so that one fault becomes one finding.
+//!
+//! Symptoms are linked along observed calls, or because the comparison located them on the same node. Time alone never
+//! links two symptoms.
+
+use std::collections::BTreeMap;
+
+use weft_proto::traffic_names::CLIENTS;
+
+use super::dependencies::{DependencyState, Effect};
+use super::graph::{CallGraph, CallId};
+use super::location::Location;
+use super::symptom::{Symptom, SymptomKind};
+
+/// Maximum number of steps between the onsets of two symptoms of the same fault.
+const SAME_FAULT_STEPS: usize = 4;
+
+/// A call with a symptom.
+pub(super) struct AffectedCall<'a> {
+    pub(super) symptom: Symptom<'a>,
+    pub(super) location: Location<'a>,
+    /// The state of the destination's own calls. `None` if those calls cannot cause the symptom.
+    pub(super) dependencies: Option<Vec<(CallId, DependencyState<'a>)>>,
+    /// The call whose symptom explains this call's symptom.
+    caused_by: Option<CallId>,
+    /// Other services that have a symptom only on the same node.
+    pub(super) neighbors: Vec<&'a str>,
+}
+
+/// The calls with symptoms.
+pub(super) struct AffectedCalls<'a>(BTreeMap<CallId, AffectedCall<'a>>);
+
+impl<'a> AffectedCalls<'a> {
+    /// Finds and links the symptoms of the calls for which `is_examined` returns `true`.
+    pub(super) fn find(graph: &CallGraph<'a>, is_examined: impl Fn(CallId) -> bool) -> Self {
+        let mut affected = Self(BTreeMap::new());
+        for (id, call) in graph
+            .calls
+            .iter()
+            .enumerate()
+            .filter(|(id, call)| call.source != CLIENTS && is_examined(*id))
+        {
+            if let Some(symptom) = Symptom::find(graph, call) {
+                affected.insert(graph, id, symptom);
+            }
+        }
+        let mut waiting = Vec::from_iter(affected.0.keys().copied());
+        while let Some(id) = waiting.pop() {
+            waiting.extend(affected.follow(graph, id));
+        }
+        affected.merge_callers(graph);
+        affected.merge_nodes(graph);
+        affected.attach_stops(graph);
+        affected
+    }
+
+    pub(super) fn contains(&self, id: CallId) -> bool {
+        self.0.contains_key(&id)
+    }
+
+    pub(super) fn get(&self, id: CallId) -> &AffectedCall<'a> {
+        &self.0[&id]
+    }
+
+    /// Returns the calls that have the deepest anomalies, each with the calls that it affects.
+    pub(super) fn by_cause(&self) -> BTreeMap<CallId, Vec<CallId>> {
+        let mut groups: BTreeMap<CallId, Vec<CallId>> = BTreeMap::new();
+        for id in self.0.keys() {
+            let root = self.root(*id);
+            groups
+                .entry(root)
+                .or_default()
+                .extend((root != *id).then_some(*id));
+        }
+        groups
+    }
+
+    fn insert(&mut self, graph: &CallGraph<'a>, id: CallId, symptom: Symptom<'a>) {
+        let affected = AffectedCall {
+            location: Location::of(graph, &graph.calls[id], &symptom),
+            symptom,
+            dependencies: None,
+            caused_by: None,
+            neighbors: Vec::new(),
+        };
+        self.0.insert(id, affected);
+    }
+
+    fn root(&self, mut id: CallId) -> CallId {
+        while let Some(cause) = self.0[&id].caused_by {
+            id = cause;
+        }
+        id
+    }
+
+    /// Links two calls unless that would create a cycle, as it can if services call each other.
+    fn link(&mut self, effect: CallId, cause: CallId) -> bool {
+        let is_possible = self.root(cause) != effect;
+        if let Some(affected) = self.0.get_mut(&effect).filter(|_| is_possible) {
+            affected.caused_by = Some(cause);
+        }
+        is_possible
+    }
+
+    /// Looks for the cause of a call's symptom among the destination's own calls. Returns a call that had no symptom
+    /// before, and that must be followed in turn.
+    fn follow(&mut self, graph: &CallGraph<'a>, id: CallId) -> Option<CallId> {
+        let call = &graph.calls[id];
+        let affected = &self.0[&id];
+        let effect = Effect {
+            call,
+            symptom: &affected.symptom,
+            location: &affected.location,
+        };
+        if !effect.can_have_deeper_cause() || !graph.shows(call.destination) {
+            return None;
+        }
+        let dependencies = effect.dependencies(graph, |id| {
+            self.0.get(&id).map(|affected| &affected.symptom)
+        });
+        let faulty = dependencies.iter().filter_map(|(id, state)| match state {
+            DependencyState::Faulty(symptom) => Some((*id, symptom)),
+            _ => None,
+        });
+        // A symptom that was found on its own is stronger evidence than a shift at the same time.
+        let strongest = faulty.max_by_key(|(id, symptom)| {
+            (
+                symptom.kind != SymptomKind::Responses,
+                self.contains(*id),
+                symptom.affected.percent(),
+            )
+        });
+        let strongest = strongest.map(|(id, symptom)| (id, symptom.clone()));
+        self.0.get_mut(&id)?.dependencies = Some(dependencies);
+        let (cause, symptom) = strongest?;
+        let is_new = self
+            .0
+            .get(&cause)
+            .is_none_or(|known| known.symptom.kind == SymptomKind::Stopped);
+        if is_new {
+            self.insert(graph, cause, symptom);
+        }
+        self.link(id, cause);
+        is_new.then_some(cause)
+    }
+
+    fn roots(&self) -> Vec<CallId> {
+        self.0
+            .iter()
+            .filter(|(_, affected)| affected.caused_by.is_none())
+            .map(|(id, _)| *id)
+            .collect()
+    }
+
+    /// Merges the symptoms that several callers see at the same destination.
+    fn merge_callers(&mut self, graph: &CallGraph<'a>) {
+        for id in self.roots() {
+            let own = &self.0[&id];
+            let others = graph
+                .calls_to(graph.calls[id].destination)
+                .map(|(other, _)| other);
+            let alike = others.filter(|other| {
+                self.0
+                    .get(other)
+                    .is_some_and(|other| have_same_origin(own, other))
+            });
+            let rank = |other: &CallId| {
+                let affected = &self.0[other];
+                (
+                    affected.caused_by.is_some() && self.root(*other) != id,
+                    affected.location.instances.is_some(),
+                    affected.symptom.affected.bad,
+                )
+            };
+            if let Some(main) = alike.max_by_key(rank).filter(|main| *main != id) {
+                self.link(id, main);
+            }
+        }
+    }
+
+    /// Merges the symptoms of different services that the comparison has located on the same node.
+    fn merge_nodes(&mut self, graph: &CallGraph<'a>) {
+        let mut first_on_node: BTreeMap<&str, CallId> = BTreeMap::new();
+        for id in self.roots() {
+            let Some((node, service)) = self.0[&id].located_on_node(graph, id) else {
+                continue;
+            };
+            let main = *first_on_node.entry(node).or_insert(id);
+            if main != id
+                && began_together(&self.0[&id].symptom, &self.0[&main].symptom)
+                && self.link(id, main)
+            {
+                let own = self.0[&main]
+                    .located_on_node(graph, main)
+                    .map(|(_, own)| own);
+                let neighbors = self.0.get_mut(&main).map(|main| &mut main.neighbors);
+                if let Some(neighbors) =
+                    neighbors.filter(|known| own != Some(service) && !known.contains(&service))
+                {
+                    neighbors.push(service);
+                }
+            }
+        }
+    }
+
+    /// Makes a stopped call a consequence of a symptom of its caller, which no longer gets as far as that call.
+    fn attach_stops(&mut self, graph: &CallGraph<'a>) {
+        for id in self.roots() {
+            let stopped = &self.0[&id].symptom;
+            if stopped.kind != SymptomKind::Stopped {
+                continue;
+            }
+            let caller = graph.calls[id].source;
+            let related = graph
+                .calls_from(caller)
+                .chain(graph.calls_to(caller))
+                .map(|(other, _)| other);
+            let related = related.filter(|other| {
+                *other != id
+                    && self
+                        .0
+                        .get(other)
+                        .is_some_and(|other| began_together(stopped, &other.symptom))
+            });
+            let is_stop = |other: &CallId| self.0[other].symptom.kind == SymptomKind::Stopped;
+            if let Some(cause) = related.min_by_key(is_stop) {
+                self.link(id, cause);
+            }
+        }
+    }
+}
+
+impl<'a> AffectedCall<'a> {
+    /// Returns the node to which the symptom is confined, and the service that runs there.
+    fn located_on_node(&self, graph: &CallGraph<'a>, id: CallId) -> Option<(&'a str, &'a str)> {
+        let call = &graph.calls[id];
+        match (&self.location.instances, &self.location.callers) {
+            (Some(faulty), _) => Some((faulty.key.node()?, call.destination)),
+            (None, Some(faulty)) if self.location.unaffected_inbound.is_some() => {
+                Some((faulty.key.node()?, call.source))
+            }
+            _ => None,
+        }
+    }
+}
+
+fn began_together(one: &Symptom<'_>, other: &Symptom<'_>) -> bool {
+    one.onset
+        .zip(other.onset)
+        .is_none_or(|(one, other)| one.abs_diff(other) <= SAME_FAULT_STEPS)
+}
+
+/// Returns `true` if the symptoms of two calls to the same destination come from the same fault.
+fn have_same_origin(one: &AffectedCall<'_>, other: &AffectedCall<'_>) -> bool {
+    let is_of_destination = |affected: &AffectedCall<'_>| {
+        let is_of_caller =
+            affected.symptom.kind == SymptomKind::Status && affected.location.callers.is_some();
+        affected.symptom.comes_from_application() && !is_of_caller
+    };
+    let (reason, other_reason) = (one.symptom.reason(), other.symptom.reason());
+    // Authorization depends on the caller, so each caller needs its own fix.
+    let is_same_failure = reason == other_reason && reason.starts_with("proxy.");
+    began_together(&one.symptom, &other.symptom)
+        && (is_same_failure || (is_of_destination(one) && is_of_destination(other)))
+}

@@ -1,0 +1,529 @@
+//! Decides what the evidence says about the cause of the deepest anomaly, and which action it justifies.
+//!
+//! A conclusion names a component only if the comparison has singled it out. Otherwise it names all candidates.
+
+use weft_base::ShellCommand;
+use weft_cluster::CatalogChange;
+use weft_proto::traffic_names::is_service;
+
+use super::causes::AffectedCall;
+use super::changes::{changes_before, is_instance_of};
+use super::comparison::{Comparison, Shift};
+use super::dependencies::DependencyState;
+use super::graph::{CallGraph, ObservedCall, STEPS};
+use super::location::InstanceGroup;
+use super::signal::{CLIENT_GONE, Signal, mean_micros};
+use super::symptom::SymptomKind;
+use super::text::{duration, group_name, listed, most_rejected};
+use crate::limits::reached_limit;
+use crate::remedy::on_node;
+
+const TOO_MANY_REQUESTS: u32 = 429;
+
+/// How far the evidence supports a conclusion.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Confidence {
+    Low,
+    Medium,
+    High,
+}
+
+impl Confidence {
+    pub(super) const fn as_str(self) -> &'static str {
+        match self {
+            Self::Low => "low",
+            Self::Medium => "medium",
+            Self::High => "high",
+        }
+    }
+
+    pub(super) const fn lowered(self) -> Self {
+        match self {
+            Self::High => Self::Medium,
+            Self::Medium | Self::Low => Self::Low,
+        }
+    }
+}
+
+/// What the evidence says about a cause.
+pub(super) struct Conclusion<'a> {
+    /// A clause that follows the description of the symptom. Empty if the symptom already names the cause.
+    pub(super) text: String,
+    pub(super) confidence: Confidence,
+    /// The services whose changes are relevant.
+    pub(super) suspected: Vec<&'a str>,
+    pub(super) remedy: Option<String>,
+}
+
+impl<'a> Conclusion<'a> {
+    const fn new(text: String, confidence: Confidence, suspected: Vec<&'a str>) -> Self {
+        Self {
+            text,
+            confidence,
+            suspected,
+            remedy: None,
+        }
+    }
+}
+
+/// The deepest anomaly of a fault.
+pub(super) struct Origin<'g, 'a> {
+    pub(super) graph: &'g CallGraph<'a>,
+    pub(super) call: &'g ObservedCall<'a>,
+    pub(super) affected: &'g AffectedCall<'a>,
+}
+
+impl<'a> Origin<'_, 'a> {
+    pub(super) fn conclusion(&self) -> Conclusion<'a> {
+        let Self {
+            graph,
+            call,
+            affected,
+        } = self;
+        let symptom = &affected.symptom;
+        let both = vec![call.source, call.destination];
+        if symptom.kind == SymptomKind::Stopped {
+            return Conclusion::new(String::new(), Confidence::Low, vec![call.source]);
+        }
+        if !graph.shows(call.destination) {
+            let text = "this token may not read the called service, so the cause is not shown";
+            return Conclusion::new(text.to_owned(), Confidence::Low, both);
+        }
+        if let Some(conclusion) = self.shared_node() {
+            return conclusion;
+        }
+        if !symptom.comes_from_application() || !is_service(call.destination) {
+            return self.recorded_by_proxy();
+        }
+        self.injected_delay()
+            .or_else(|| self.network())
+            .or_else(|| self.impatient_caller())
+            .or_else(|| self.some_instances())
+            .or_else(|| self.overload())
+            .or_else(|| self.rejected_connections())
+            .or_else(|| self.some_callers())
+            .or_else(|| self.rejected_requests())
+            .unwrap_or_else(|| self.whole_service())
+    }
+
+    fn names(&self) -> (String, String) {
+        (
+            self.graph.name(self.call.source),
+            self.graph.name(self.call.destination),
+        )
+    }
+
+    fn changes(&self) -> Vec<&'a CatalogChange> {
+        let both = [self.call.source, self.call.destination];
+        let onset = self.affected.symptom.onset;
+        onset
+            .map(|onset| changes_before(self.graph, self.call, &both, onset))
+            .unwrap_or_default()
+    }
+
+    fn was_deployed(&self, service: &str) -> bool {
+        self.changes()
+            .iter()
+            .any(|change| is_instance_of(change, service) && !change.after.is_empty())
+    }
+
+    fn shared_node(&self) -> Option<Conclusion<'a>> {
+        let location = &self.affected.location;
+        let (group, service) = match &location.instances {
+            Some(faulty) => (faulty.key, self.call.destination),
+            None => (location.callers.as_ref()?.key, self.call.source),
+        };
+        let node = group
+            .node()
+            .filter(|_| !self.affected.neighbors.is_empty())?;
+        let services = Vec::from_iter(
+            [service]
+                .iter()
+                .chain(&self.affected.neighbors)
+                .map(|name| self.graph.name(name)),
+        );
+        let text = format!(
+            "the cause is probably the node {node}, because {} are affected only there",
+            listed(&services)
+        );
+        Some(Conclusion {
+            remedy: Some(format!("check the CPU, memory, disk and network of {node}")),
+            ..Conclusion::new(text, Confidence::Medium, vec![service])
+        })
+    }
+
+    /// Concludes on a failure whose reason a proxy has recorded. The comparison only adds where the failure occurs.
+    fn recorded_by_proxy(&self) -> Conclusion<'a> {
+        let location = &self.affected.location;
+        let is_limit = matches!(
+            self.affected.symptom.reason(),
+            "proxy.rate" | "proxy.limit" | "proxy.pending"
+        );
+        let load = self.added_load(true).filter(|_| is_limit);
+        let text = match (&location.instances, &location.callers) {
+            (Some(faulty), _) => format!(
+                "only calls to {} are affected",
+                group_name(faulty.key, self.call.destination)
+            ),
+            (None, Some(faulty)) => format!(
+                "only calls from {} are affected",
+                group_name(faulty.key, self.call.source)
+            ),
+            (None, None) => load
+                .map(|load| format!("at the same time, {}", load.text))
+                .unwrap_or_default(),
+        };
+        Conclusion::new(
+            text,
+            Confidence::High,
+            vec![self.call.source, self.call.destination],
+        )
+    }
+
+    fn injected_delay(&self) -> Option<Conclusion<'a>> {
+        let symptom = &self.affected.symptom;
+        let counts = self.call.traffic.sum(symptom.steps(self.graph));
+        let is_injected = symptom.is_delay()
+            && counts.with_reason("fault.delay") * 2 >= symptom.signal.sample(&counts).bad.max(1);
+        let text = "a route injects this delay (fault.delay), so the application is not the cause";
+        is_injected.then(|| Conclusion {
+            remedy: Some(
+                ShellCommand::new("weft config chain")
+                    .arg(self.call.destination)
+                    .into(),
+            ),
+            ..Conclusion::new(text.to_owned(), Confidence::High, Vec::new())
+        })
+    }
+
+    fn network(&self) -> Option<Conclusion<'a>> {
+        let location = &self.affected.location;
+        location.unaffected_inbound?;
+        let (source, destination) = self.names();
+        let from = location
+            .callers
+            .as_ref()
+            .map_or(source, |faulty| group_name(faulty.key, self.call.source));
+        let mut nodes = self.call.instances.iter().map(|one| &one.about.node);
+        let only_node = nodes
+            .next()
+            .filter(|first| nodes.all(|node| node == *first));
+        let place = only_node
+            .map(|node| format!(" on {node}"))
+            .unwrap_or_default();
+        let text = format!(
+            "the proxies of {destination} do not see this delay, so the cause is the network or a proxy between {from} and {destination}{place}"
+        );
+        Some(Conclusion::new(text, Confidence::Medium, Vec::new()))
+    }
+
+    /// Detects a timeout that is shorter than the destination's usual response time.
+    fn impatient_caller(&self) -> Option<Conclusion<'a>> {
+        let symptom = &self.affected.symptom;
+        let request = symptom.record.filter(|_| symptom.is_delay())?.request;
+        let usual = mean_micros(&self.call.traffic.sum(symptom.baseline(self.call)?))?;
+        let (source, destination) = self.names();
+        let whose = if request.reason == CLIENT_GONE {
+            format!("the timeout in {source}")
+        } else {
+            "the timeout".to_owned()
+        };
+        let text = format!(
+            "{destination} already needed {} on average before, so the cause is {whose}",
+            duration(usual)
+        );
+        (request.took_micros <= usual + usual / 5).then(|| Conclusion {
+            remedy: (request.reason == CLIENT_GONE).then(|| format!("raise {whose}")),
+            ..Conclusion::new(text, Confidence::Medium, vec![self.call.source])
+        })
+    }
+
+    fn some_instances(&self) -> Option<Conclusion<'a>> {
+        let Self {
+            graph,
+            call,
+            affected,
+        } = self;
+        let faulty = affected.location.instances.as_ref()?;
+        let name = group_name(faulty.key, call.destination);
+        // Instances can differ only because some of them have open connections to a faulty dependency.
+        let suspects = self.dependencies(|state| {
+            matches!(state, DependencyState::Suspect | DependencyState::Faulty(_))
+        });
+        if !suspects.is_empty() {
+            let text = format!(
+                "only {name} is affected, but the calls to {} have also changed, so either can be the cause",
+                listed(&suspects)
+            );
+            return Some(Conclusion::new(
+                text,
+                Confidence::Low,
+                vec![call.destination],
+            ));
+        }
+        let text = format!(
+            "only {name} is affected, and the other instances of {} are not",
+            call.destination
+        );
+        Some(Conclusion {
+            remedy: self
+                .maintenance(faulty.key)
+                .filter(|_| graph.silent_nodes(call.destination).is_empty()),
+            ..Conclusion::new(text, Confidence::High, vec![call.destination])
+        })
+    }
+
+    /// Returns the command that takes an instance out of service, if a sibling is there to take over its traffic.
+    fn maintenance(&self, group: InstanceGroup<'_>) -> Option<String> {
+        let InstanceGroup::Instance(faulty) = group else {
+            return None;
+        };
+        let mut siblings = self
+            .call
+            .instances
+            .iter()
+            .filter(|one| !group.contains(one.about));
+        let has_sibling = siblings.any(|one| {
+            one.series.within(STEPS - 2..STEPS).next().is_some()
+                && self.is_in_service(&one.about.node, &one.about.instance)
+        });
+        let is_possible =
+            !self.graph.timeline.is_past && self.is_in_service(&faulty.node, &faulty.instance);
+        let command = ShellCommand::new("weft maint -enable").flag("service", &faulty.instance);
+        (has_sibling && is_possible).then(|| on_node(command, &faulty.node))
+    }
+
+    fn is_in_service(&self, node: &str, instance: &str) -> bool {
+        let row = self
+            .graph
+            .cluster
+            .reader
+            .instance_health(node, instance)
+            .rows;
+        row.is_some_and(|row| row.checks.iter().all(|check| check.status != "critical"))
+    }
+
+    /// Concludes on errors that only some calling instances get. A destination that closes connections or is slow can
+    /// affect callers unevenly, so such a symptom says nothing about the caller.
+    fn some_callers(&self) -> Option<Conclusion<'a>> {
+        let Self { call, affected, .. } = self;
+        let symptom = &affected.symptom;
+        let name = group_name(affected.location.callers.as_ref()?.key, call.source);
+        let destination = call.destination;
+        if symptom.kind == SymptomKind::Status && !self.is_rate_limited() {
+            let text = format!(
+                "only requests from {name} are rejected, so the cause is probably what that caller sends"
+            );
+            return Some(Conclusion::new(text, Confidence::Medium, vec![call.source]));
+        }
+        let text = format!(
+            "only requests from {name} fail, so the cause is that caller or the way {destination} handles its requests"
+        );
+        (symptom.kind == SymptomKind::Failing && symptom.reason().is_empty())
+            .then(|| Conclusion::new(text, Confidence::Low, vec![call.source, destination]))
+    }
+
+    /// Concludes on a destination that has reached its capacity after a caller increased the load.
+    fn overload(&self) -> Option<Conclusion<'a>> {
+        let symptom = &self.affected.symptom;
+        let caller = match symptom.signal {
+            Signal::Closed | Signal::Unanswered => {
+                self.held_connections().or_else(|| self.added_load(false))
+            }
+            _ => self.added_load(symptom.is_delay() || self.is_rate_limited()),
+        }?;
+        let text = format!("the cause is probably the added load: {}", caller.text);
+        Some(Conclusion {
+            remedy: Some(format!(
+                "reduce the load from {}, or add capacity to {}",
+                self.graph.name(caller.service),
+                self.call.destination
+            )),
+            ..Conclusion::new(
+                text,
+                Confidence::Medium,
+                vec![self.call.destination, caller.service],
+            )
+        })
+    }
+
+    /// Concludes on connections that the destination closes, as it does both at its limit and for a wrong password.
+    fn rejected_connections(&self) -> Option<Conclusion<'a>> {
+        let call = self.call;
+        let (source, destination) = self.names();
+        let text = match self.only_rejected_caller() {
+            _ if self.affected.symptom.signal != Signal::Closed
+                || self.was_deployed(call.destination) =>
+            {
+                return None;
+            }
+            _ if self.was_deployed(call.source) => {
+                format!(
+                    "{source} was deployed just before and {destination} was not, so the cause is probably what {source} sends, such as its credentials"
+                )
+            }
+            Some(name) => format!(
+                "{destination} accepts the connections of other callers, so the cause is probably what {name} sends, such as its credentials"
+            ),
+            None => return None,
+        };
+        Some(Conclusion::new(text, Confidence::Medium, vec![call.source]))
+    }
+
+    fn is_rate_limited(&self) -> bool {
+        most_rejected(
+            &self
+                .call
+                .traffic
+                .sum(self.affected.symptom.steps(self.graph)),
+        ) == Some(TOO_MANY_REQUESTS)
+    }
+
+    /// Concludes on client errors, for which either end can be responsible.
+    fn rejected_requests(&self) -> Option<Conclusion<'a>> {
+        let Self {
+            graph,
+            call,
+            affected,
+        } = self;
+        let onset = affected
+            .symptom
+            .onset
+            .filter(|_| affected.symptom.kind == SymptomKind::Status && !self.is_rate_limited())?;
+        let others = graph
+            .calls_to(call.destination)
+            .filter(|(_, other)| other.source != call.source);
+        let mut others = others.map(|(_, other)| {
+            Shift::at(&other.traffic.samples(Signal::Rejected), onset).comparison()
+        });
+        if self.was_deployed(call.destination) || others.any(|other| other == Comparison::Worse) {
+            return None;
+        }
+        let (source, destination) = self.names();
+        let both = vec![call.source, call.destination];
+        if self
+            .changes()
+            .first()
+            .is_some_and(|change| change.kind != weft_cluster::ChangedKind::Service)
+        {
+            return Some(Conclusion::new(String::new(), Confidence::Medium, both));
+        }
+        if self.was_deployed(call.source) {
+            let text = format!(
+                "{source} was deployed just before and {destination} was not, so the cause is probably what {source} sends"
+            );
+            return Some(Conclusion::new(text, Confidence::Medium, vec![call.source]));
+        }
+        let status = most_rejected(&call.traffic.sum(affected.symptom.steps(graph)));
+        match self.are_routes_new() {
+            Some(true) => {
+                let text = format!(
+                    "{source} now requests other paths than before, so the cause is probably {source}"
+                );
+                return Some(Conclusion::new(text, Confidence::Medium, vec![call.source]));
+            }
+            // These statuses refer to the path, which is the same as before.
+            Some(false) if matches!(status, Some(300..400 | 404 | 405 | 410)) => return None,
+            _ => {}
+        }
+        let text = format!(
+            "{destination} rejects them, and weft cannot tell whether {destination} or the requests have changed"
+        );
+        Some(Conclusion::new(text, Confidence::Low, both))
+    }
+
+    /// Returns the names of the dependencies whose state matches.
+    fn dependencies(&self, is_wanted: fn(&DependencyState<'_>) -> bool) -> Vec<String> {
+        let all = self.affected.dependencies.iter().flatten();
+        all.filter(|(_, state)| is_wanted(state))
+            .map(|(id, _)| self.graph.name(self.graph.calls[*id].destination))
+            .collect()
+    }
+
+    fn whole_service(&self) -> Conclusion<'a> {
+        let Self {
+            graph,
+            call,
+            affected,
+        } = self;
+        let (source, service) = self.names();
+        let suspects = self.dependencies(|state| {
+            matches!(state, DependencyState::Suspect | DependencyState::Faulty(_))
+        });
+        let unknown = self.dependencies(|state| matches!(state, DependencyState::NotEnoughData));
+        let changed =
+            self.dependencies(|state| matches!(state, DependencyState::RateChanged { .. }));
+        let (text, confidence) = if affected.symptom.kind == SymptomKind::Responses
+            && self.was_deployed(call.source)
+        {
+            (
+                format!("{source} was deployed just before, so the cause is {source} or {service}"),
+                Confidence::Low,
+            )
+        } else if affected.symptom.kind == SymptomKind::Responses {
+            (
+                format!(
+                    "{service} probably reports errors within its protocol, which weft does not read"
+                ),
+                Confidence::Medium,
+            )
+        } else if !suspects.is_empty() {
+            (
+                format!(
+                    "the calls from {service} to {} have also changed, so weft cannot tell which of them is the cause",
+                    listed(&suspects)
+                ),
+                Confidence::Low,
+            )
+        } else if !unknown.is_empty() || !graph.silent_nodes(call.destination).is_empty() {
+            let dependency = if unknown.is_empty() {
+                "a service that it calls".to_owned()
+            } else {
+                listed(&unknown)
+            };
+            (
+                format!(
+                    "there is not enough data to tell whether the cause is {service} or {dependency}"
+                ),
+                Confidence::Low,
+            )
+        } else if !changed.is_empty() {
+            (
+                format!(
+                    "the cause is probably {service}, which has also changed how often it calls {}",
+                    listed(&changed)
+                ),
+                Confidence::Medium,
+            )
+        } else if affected
+            .dependencies
+            .as_ref()
+            .is_some_and(|all| !all.is_empty())
+        {
+            (
+                format!(
+                    "the cause is in the application {service}, because its own calls are unchanged"
+                ),
+                Confidence::High,
+            )
+        } else {
+            (
+                format!(
+                    "{service} makes no calls through the mesh, so the cause is {service} or something that it uses directly"
+                ),
+                Confidence::Medium,
+            )
+        };
+        Conclusion::new(text, confidence, vec![call.destination])
+    }
+
+    /// Returns the description and the remedy of a limit that the failed requests have reached.
+    pub(super) fn limit(&self) -> Option<crate::limits::ReachedLimit<'a>> {
+        let record = self
+            .affected
+            .symptom
+            .record
+            .filter(|_| self.graph.shows_both_ends(self.call))?;
+        reached_limit(&self.graph.cluster, record.request)
+    }
+}
