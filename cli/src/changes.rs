@@ -35,7 +35,7 @@ pub struct ChangesArgs {
     /// Show only changes after this catalog index, or within this time, such as 15m
     #[arg(long, value_name = "INDEX|DURATION", value_parser = ChangesStart::parse)]
     since: Option<ChangesStart>,
-    /// Show only changes of this kind: config-entry, service, check, node, leader, acl or ca
+    /// Show only changes of this kind: config-entry, service, check, node, leader, acl, ca or restore
     #[arg(long)]
     kind: Option<String>,
     /// Show only changes to the record with this name; for config entries, kind/name

@@ -1,4 +1,4 @@
-//! `weft config read|write|list|delete|plan|chain|history|diff|rollback`.
+//! `weft config read|write|set|list|delete|plan|chain|history|diff|rollback`.
 
 use bytes::Bytes;
 use http::Method;
@@ -16,6 +16,7 @@ use super::config_history::{self, ConfigDiffArgs, ConfigHistoryArgs, ConfigRollb
 use super::config_list::{ConfigEntryListArgs, list};
 use super::config_plan::{self, ConfigPlanArgs};
 use super::config_selector::ConfigSelectorArgs;
+use super::config_set::{self, ConfigSetArgs};
 use super::config_txn;
 use super::failure::{CliExit, CliFailure, CliResult};
 use super::output;
@@ -87,6 +88,13 @@ enum ConfigEntrySubcommand {
         after_help = "Examples:\n  weft config rollback -dry-run service-defaults/web\n  weft config rollback -to=27 -wait=10s service-intentions/db"
     )]
     Rollback(ConfigRollbackArgs),
+    /// Change single fields of a config entry, and preserve the others
+    ///
+    /// Creates the entry if it does not exist. Field names are those that weft config read prints.
+    #[command(
+        after_help = "Examples:\n  weft config set service-defaults/web Protocol=http LocalRequestTimeoutMs=60000\n  weft config set -wait=10s service-defaults/web -unset=LocalRequestTimeoutMs"
+    )]
+    Set(ConfigSetArgs),
     /// Write config entries from files in HCL, JSON or YAML, or from standard input
     #[command(
         after_help = "Examples:\n  weft config write web-router.hcl\n  echo 'Kind = \"mesh\"' | weft config write -\n  weft config write -cas -modify-index=27 web-router.hcl\n  weft config write -wait=10s web-defaults.hcl"
@@ -123,6 +131,9 @@ pub fn run(args: ConfigEntryArgs) -> CliResult {
     match args.what {
         ConfigEntrySubcommand::Write(args) => {
             super::with_client(&args.client, |client| write(client, &args))
+        }
+        ConfigEntrySubcommand::Set(args) => {
+            super::with_client(&args.client, |client| config_set::set(client, &args))
         }
         ConfigEntrySubcommand::Plan(args) => {
             super::with_client(&args.client, |client| config_plan::plan(client, &args))

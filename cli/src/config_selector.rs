@@ -40,6 +40,14 @@ pub(crate) struct SelectedConfigEntry {
 }
 
 impl ConfigSelectorArgs {
+    /// Selects an entry that is given as one argument.
+    pub(crate) fn of_entry(entry: &str) -> Self {
+        Self {
+            entry: Some(entry.to_owned()),
+            ..Self::default()
+        }
+    }
+
     pub(crate) async fn select(
         &self,
         client: &AgentHttpClient,

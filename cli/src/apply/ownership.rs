@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use serde_json::Value;
+use weft_api::config_entries::APPLIED_FROM;
 use weft_api::config_entries::{ConfigEntryHeader, IntentionSourceFields};
 use weft_proto::service_name::is_default;
 
@@ -19,7 +20,6 @@ use super::origin::{InputOrigin, repository, sibling_name};
 /// Prefix of all keys that `weft apply` adds to `Meta`.
 pub(super) const MARK_PREFIX: &str = "weft-applied-";
 const APPLIED_BY: &str = "weft-applied-by";
-const APPLIED_FROM: &str = "weft-applied-from";
 
 /// A set of files and the namespace that the set is applied to.
 pub(super) struct AppliedSet {

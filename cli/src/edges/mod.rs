@@ -3,6 +3,7 @@
 
 mod agent_tables;
 mod cluster_tables;
+mod history_tables;
 
 use std::io::IsTerminal as _;
 use std::time::Duration;
@@ -13,6 +14,7 @@ use weft_api::mesh::traffic::{AgentEdgeEntry, AgentEdgesResponse};
 use super::client::{AgentHttpClient, ClientArgs, decode};
 use super::failure::{CliFailure, CliResult};
 use super::inventory::{ClusterInventory, in_listed_namespaces};
+use super::local_time::LocalClock;
 use super::output::{self, OutputFormat, note};
 use super::traffic_rates::TRAFFIC_PATH;
 use super::{catalog_names, observation};
@@ -24,7 +26,7 @@ const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  weft edges -cluster\n  weft edges -window=10m -o json")]
 pub struct EdgesArgs {
-    /// Time window of the metrics, up to 15m
+    /// Time window of the metrics, up to 15m; with -cluster, up to 24h
     #[arg(long, default_value = "1m", value_name = "DURATION")]
     window: String,
     #[command(flatten)]
@@ -33,13 +35,18 @@ pub struct EdgesArgs {
 
 /// Show the inbound and outbound traffic of each service
 #[derive(clap::Args)]
-#[command(after_help = "Examples:\n  weft stat -cluster\n  weft stat web -window=5m")]
+#[command(
+    after_help = "Examples:\n  weft stat -cluster\n  weft stat web -window=5m\n  weft stat -since=6h"
+)]
 pub struct StatArgs {
     /// Only show this service
     service: Option<String>,
-    /// Time window of the metrics, up to 15m
+    /// Time window of the metrics, up to 15m; with -cluster, up to 24h
     #[arg(long, default_value = "1m", value_name = "DURATION")]
     window: String,
+    /// Show the whole datacenter's traffic since this time, up to 24 hours ago: a duration such as 6h, or a local time such as 22:00. With a service, each step gets a row
+    #[arg(long, value_name = "TIME", conflicts_with = "window")]
+    since: Option<String>,
     #[command(flatten)]
     scope: TrafficScopeArgs,
 }
@@ -109,8 +116,10 @@ pub fn stat(args: StatArgs) -> CliResult {
             .as_deref()
             .map_or(client.clone(), |key| client.in_namespace_of(key));
         let table = TrafficTable::Services(service.as_deref());
-        let reading =
-            TrafficReading::read(&client, args.scope.cluster, &args.window, table).await?;
+        let reading = match &args.since {
+            Some(since) => TrafficReading::read_since(&client, since, service.as_deref()).await?,
+            None => TrafficReading::read(&client, args.scope.cluster, &args.window, table).await?,
+        };
         reading.print(client.format())?;
         if let Some(service) = service.filter(|_| reading.rows.len() == 1) {
             catalog_names::warn_if_unknown(&client, &[&service]).await;
@@ -190,6 +199,36 @@ impl TrafficReading {
             rows,
             notes,
         })
+    }
+
+    async fn read_since(
+        client: &AgentHttpClient,
+        since: &str,
+        service: Option<&str>,
+    ) -> Result<Self, CliFailure> {
+        let clock = LocalClock::system();
+        let since_millis = clock
+            .parse(since)
+            .map_err(|why| CliFailure::usage(format!("-since: {why}")))?;
+        let window = clock
+            .age(since_millis)
+            .ok_or_else(|| CliFailure::usage(format!("-since: {since} is in the future")))?;
+        let window = weft_proto::duration::format(window);
+        let mut reading =
+            Self::read_cluster(client, &window, TrafficTable::Services(service)).await?;
+        let traffic = decode(&reading.response)?;
+        match service {
+            Some(_)
+                if reading.rows.len() > 1 && !history_tables::has_no_inbound_traffic(&traffic) =>
+            {
+                reading.rows = history_tables::step_rows(&traffic, &clock)
+            }
+            _ => history_tables::add_worst_column(&mut reading.rows, &traffic, &clock),
+        }
+        reading
+            .notes
+            .extend(history_tables::notes(&traffic, since_millis, &clock));
+        Ok(reading)
     }
 
     async fn read_agent(

@@ -99,6 +99,12 @@ pub(super) fn text(explanation: &ExplanationResponse) -> String {
         // Writing into a String cannot fail.
         let _ = writeln!(text, "{}", printable_line(line.trim_end()));
     }
+    if let Some(evidence) = &explanation.evidence {
+        text.push('\n');
+        for line in crate::evidence::lines(evidence) {
+            let _ = writeln!(text, "{}", printable_line(&line));
+        }
+    }
     if !explanation.remedy.is_empty() {
         text.push_str("\nSuggested fix:\n");
         let _ = writeln!(text, "  {}", printable_line(&explanation.remedy));

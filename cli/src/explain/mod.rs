@@ -4,6 +4,7 @@
 
 mod explanation;
 mod live_request;
+mod past;
 mod pod;
 mod reason;
 
@@ -15,6 +16,7 @@ use super::inventory::{ClusterInventory, summarize_services};
 use super::service_list::closest_service;
 use super::with_client;
 use live_request::LiveRequest;
+use past::PastQuestion;
 
 /// Explain why a call fails, why a service is unhealthy, or what a reason id means
 ///
@@ -24,22 +26,34 @@ use live_request::LiveRequest;
 ///
 /// `weft explain db` is short for `weft explain health db`. A URL or a DNS name also needs no subcommand.
 ///
+/// With -at, the command shows the faults in the traffic of an earlier time, up to 24 hours ago: of the whole mesh, of one
+/// service, or of one call. The exit code is 1 if there was a fault, and 8 if none was found but a machine has not reported.
+///
 /// With a reason id, such as raft.no_leader, the command shows what happened, whether anything was changed, and what to do. Reason
 /// ids appear in the header X-Weft-Reason, in the log and in metrics; codes such as WFT2004 appear in configuration errors.
 #[derive(clap::Args)]
 #[command(
     subcommand_negates_reqs = true,
-    override_usage = "weft explain [OPTIONS] <SOURCE> <DESTINATION>\n       weft explain [OPTIONS] <SERVICE|REASON>\n       weft explain <COMMAND>",
-    after_help = "Examples:\n  weft explain call web db\n  weft explain consul\n  weft explain raft.no_leader\n  weft explain -o json WFT2004"
+    override_usage = "weft explain [OPTIONS] <SOURCE> <DESTINATION>\n       weft explain [OPTIONS] <SERVICE|REASON>\n       weft explain [OPTIONS] -at <TIME> [SERVICE]\n       weft explain <COMMAND>",
+    after_help = "Examples:\n  weft explain call web db\n  weft explain consul\n  weft explain -at 03:10\n  weft explain raft.no_leader\n  weft explain -o json WFT2004"
 )]
 pub struct ExplainArgs {
     #[command(subcommand)]
     what: Option<ExplainSubcommand>,
     /// Name of a service, reason id or error code
-    #[arg(required = true, value_name = "SERVICE|REASON")]
+    #[arg(required_unless_present = "at", value_name = "SERVICE|REASON")]
     subject: Option<String>,
     #[command(flatten)]
+    time: PastTimeArgs,
+    #[command(flatten)]
     client: ClientArgs,
+}
+
+#[derive(clap::Args)]
+struct PastTimeArgs {
+    /// Explain the traffic of this time: a local time such as 03:10, a timestamp, or a duration such as 2h for two hours ago
+    #[arg(long, value_name = "TIME")]
+    at: Option<String>,
 }
 
 #[derive(clap::Subcommand)]
@@ -89,6 +103,8 @@ struct ExplainCallArgs {
     /// Path of the request
     #[arg(long)]
     path: Option<String>,
+    #[command(flatten)]
+    time: PastTimeArgs,
     #[command(flatten)]
     client: ClientArgs,
 }
@@ -140,6 +156,8 @@ struct ExplainHealthArgs {
     /// Name of the service
     service: String,
     #[command(flatten)]
+    time: PastTimeArgs,
+    #[command(flatten)]
     client: ClientArgs,
 }
 
@@ -152,6 +170,9 @@ struct ExplainLockArgs {
 }
 
 pub fn run(args: ExplainArgs) -> CliResult {
+    if let Some(result) = explain_past(&args) {
+        return result;
+    }
     match args.what {
         None => {
             let subject = args.subject.unwrap_or_default();
@@ -176,6 +197,44 @@ pub fn run(args: ExplainArgs) -> CliResult {
             with_client(&args.client, |client| lock(client, &args))
         }
     }
+}
+
+/// Runs the command if it has the flag `-at`, before or after its subcommand.
+fn explain_past(args: &ExplainArgs) -> Option<CliResult> {
+    let (own, client_args) = match &args.what {
+        Some(ExplainSubcommand::Call(call)) => (&call.time, &call.client),
+        Some(ExplainSubcommand::Health(health)) => (&health.time, &health.client),
+        _ => (&args.time, &args.client),
+    };
+    let at = own.at.as_ref().or(args.time.at.as_ref())?;
+    Some(with_client(client_args, async |client: AgentHttpClient| {
+        let of_service = |name: Option<&String>| PastQuestion {
+            service: name.map(|name| client.key(name)),
+            ..PastQuestion::default()
+        };
+        let question = match &args.what {
+            None => of_service(args.subject.as_ref()),
+            Some(ExplainSubcommand::Health(health)) => of_service(Some(&health.service)),
+            Some(ExplainSubcommand::Call(call))
+                if call.path.is_none() && call.request.query().next().is_none() =>
+            {
+                PastQuestion {
+                    service: None,
+                    source: Some(pod::service(&client, &call.source, true).await?),
+                    destination: Some(pod::service(&client, &call.destination, false).await?),
+                }
+            }
+            Some(_) => {
+                let failure = CliFailure::usage(
+                    "-at explains the traffic of the mesh, of a service or of a call",
+                );
+                return Err(
+                    failure.hint("the history has no single requests, DNS answers or locks")
+                );
+            }
+        };
+        past::explain(&client, at, &question).await
+    }))
 }
 
 /// Explains the health of the service `name`. If there is no such service, fails with the same exit code as for an

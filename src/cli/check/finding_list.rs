@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 use weft_cli::status::OpenFinding;
 use weft_diagnostics::{CheckGroupReport, NodeFinding};
-use weft_explain::{CauseGroup, group_by_cause};
+use weft_explain::{CauseGroup, evidence_entry, group_by_cause};
 
 /// Display limits without `-v`: the number of causes per check, and the number of consequences per cause.
 const CAUSES_SHOWN: usize = 10;
@@ -68,6 +68,11 @@ impl GroupedFindings {
         self.groups.iter().map(cause).collect()
     }
 
+    /// Returns the evidence of a group's cause, if the cause is a finding about traffic.
+    fn evidence(&self, group: &CauseGroup) -> Option<&weft_proto::v1::FindingEvidence> {
+        self.findings[group.cause].finding.evidence.as_ref()
+    }
+
     pub(super) fn lines(&self, is_verbose: bool) -> Vec<String> {
         let mut lines = Vec::new();
         let mut by_check = BTreeMap::<_, usize>::new();
@@ -89,6 +94,15 @@ impl GroupedFindings {
                 "      {}: {}",
                 cause.finding.id, cause.finding.hint
             ));
+            let evidence = self
+                .evidence(group)
+                .map(|evidence| weft_cli::evidence::lines(&evidence_entry(evidence)));
+            lines.extend(
+                evidence
+                    .into_iter()
+                    .flatten()
+                    .map(|line| format!("      {line}")),
+            );
             let shown = if is_verbose {
                 usize::MAX
             } else {
@@ -128,7 +142,8 @@ impl GroupedFindings {
     pub(super) fn as_json(&self) -> Value {
         let row = |at: &usize| {
             let NodeFinding { finding, nodes } = &self.findings[*at];
-            json!({"ID": finding.id, "Status": finding.status, "Detail": finding.detail, "Hint": finding.hint, "Nodes": nodes})
+            let evidence = finding.evidence.as_ref().map(evidence_entry);
+            json!({"ID": finding.id, "Status": finding.status, "Detail": finding.detail, "Hint": finding.hint, "Nodes": nodes, "Evidence": evidence})
         };
         let groups = self.groups.iter().map(|group| {
             let mut cause = row(&group.cause);

@@ -6,6 +6,7 @@ mod bad_input;
 mod calls;
 mod canary;
 mod certificates;
+mod diagnosis;
 mod drain;
 mod envoy;
 mod intentions;
