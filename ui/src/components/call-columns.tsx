@@ -23,7 +23,7 @@ export const callColumns = {
     cell: (row) => <CallErrors row={row} />,
     compare: (a, b) => errorShare(a) - errorShare(b),
   },
-  statuses: { id: "statuses", title: "Status codes", width: "172px", cell: (row) => <StatusCodes row={row} max={2} /> },
+  statuses: { id: "statuses", title: "Status codes", width: "200px", cell: (row) => <StatusCodes row={row} max={2} /> },
   // The p95 latency. It is omitted if nearly all requests were refused, because it would be meaningless.
   p95: {
     id: "p95",
@@ -62,7 +62,7 @@ export function CallErrors({ row }: { row: CallRow }) {
   return <span class="failed-share">{row.failed > 0 ? percent(row.failed) : "0"}</span>;
 }
 
-/** Shows the most frequent status codes of a call with their percentages. */
+/** Shows the most frequent status codes of a call. Each code shares a frame with its percentage. */
 export function StatusCodes({ row, max = Infinity }: { row: CallRow; max?: number }) {
   const counts = Object.entries(row.statuses).sort(([, a], [, b]) => b - a);
   if (counts.length === 0)
@@ -70,14 +70,12 @@ export function StatusCodes({ row, max = Infinity }: { row: CallRow; max?: numbe
       <span class="soft">{row.isTcp ? `TCP${row.bytesPerSecond ? `, ${bytes(row.bytesPerSecond)}/s` : ""}` : "–"}</span>
     );
   const total = counts.reduce((sum, [, count]) => sum + count, 0);
-  // To save space in a table cell, omit the percentage of the first code, which the other percentages imply.
-  const hasShare = (index: number) => counts.length > 1 && (index > 0 || max === Infinity);
   return (
     <span class="status-codes" title={counts.map(([code, count]) => `${code}: ${percent(count / total)}`).join(", ")}>
-      {counts.slice(0, max).map(([code, count], index) => (
-        <span key={code}>
-          <span class={`status-code status-${code.charAt(0)}xx`}>{code}</span>
-          {hasShare(index) && ` ${percent(count / total)}`}
+      {counts.slice(0, max).map(([code, count]) => (
+        <span key={code} class={`status-code status-${code.charAt(0)}xx`}>
+          <b>{code}</b>
+          {counts.length > 1 && `: ${percent(count / total)}`}
         </span>
       ))}
       {counts.length > max && <span>+{counts.length - max}</span>}

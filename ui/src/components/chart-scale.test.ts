@@ -14,6 +14,15 @@ test("axis ticks are round values that cover the data", () => {
   assert.deepEqual(timeTicks(10_000, 910_000), [300_000, 600_000, 900_000]);
 });
 
+test("time ticks of a long range are round in the local time zone", () => {
+  const hour = 3_600_000;
+  const ticks = timeTicks(0, 24 * hour + 900_000, 5.5 * hour);
+  assert.deepEqual(
+    ticks.map((millis) => millis / hour),
+    [0.5, 6.5, 12.5, 18.5],
+  );
+});
+
 test("line path has a gap at each null value", () => {
   assert.equal(linePath([1, 2, null, 3], Number, Number), "M0.0 1.0h0.1L1.0 2.0M3.0 3.0h0.1");
 });

@@ -10,14 +10,17 @@ export function axisTicks(max: number): number[] {
   return Array.from({ length: Math.ceil(max / step) + 1 }, (_, index) => Number((index * step).toPrecision(3)));
 }
 
-const TIME_TICK_MILLIS = 300_000;
+const TIME_TICK_MINUTES = [1, 2, 5, 10, 15, 30, 60, 120, 180, 360];
+const TIME_TICKS_MAX = 4;
 
-/** Returns the multiples of five minutes between two times. */
-export function timeTicks(fromMillis: number, untilMillis: number): number[] {
-  const first = Math.ceil(fromMillis / TIME_TICK_MILLIS);
+/** Returns round times between two times. `offsetMillis` is the offset of the local time zone from UTC. */
+export function timeTicks(fromMillis: number, untilMillis: number, offsetMillis = 0): number[] {
+  const least = (untilMillis - fromMillis) / TIME_TICKS_MAX / 60_000;
+  const step = (TIME_TICK_MINUTES.find((minutes) => minutes >= least) ?? 360) * 60_000;
+  const first = Math.ceil((fromMillis + offsetMillis) / step);
   return Array.from(
-    { length: Math.floor(untilMillis / TIME_TICK_MILLIS) - first + 1 },
-    (_, index) => (first + index) * TIME_TICK_MILLIS,
+    { length: Math.floor((untilMillis + offsetMillis) / step) - first + 1 },
+    (_, index) => (first + index) * step - offsetMillis,
   );
 }
 

@@ -1,19 +1,25 @@
 import { useRef } from "preact/hooks";
 
-import { clock } from "../core/format";
+import { clock, rate } from "../core/format";
 import { link } from "../core/router";
-import { threadCount } from "../data/calls";
 import type { StepCounts } from "../data/observations";
+import { exactTime, periodWords } from "../data/time-range";
 import { labelSides } from "./mark-labels";
+import { stripShapes, unknownRuns } from "./strip-shapes";
 import { useWidth } from "./use-width";
 
-/** The time range of all timelines and charts, which covers the last 15 minutes. */
+/** The time axis of all timelines and charts. */
 export interface TimeWindow {
   fromMillis: number;
   untilMillis: number;
+  stepMillis: number;
+  /** Whether the axis ends at the current time, so that its last step is unfinished. */
+  isLive: boolean;
+  /** Whether each step has data. If this is not set, all steps have data. */
+  covered?: readonly boolean[];
   /** Events drawn as vertical lines, such as configuration changes. */
   marks: readonly TimeMark[];
-  /** The selected time, or `undefined` for the current time. */
+  /** The selected time, or `undefined` if none is selected. */
   at?: number;
 }
 
@@ -32,104 +38,50 @@ interface ThreadsProps {
   window: TimeWindow;
   /** Counts for each time step. If this is empty, only the marks are drawn. */
   series: readonly StepCounts[];
-  /** Requests per step of the busiest call, used as the scale. */
-  busiest: number;
+  /** Ignored, because each timeline has its own labelled scale. */
+  busiest?: number;
   /** Called with the time that the user clicked. */
   onChoose?: (millis: number) => void;
 }
 
 /**
- * Timeline of a call's traffic. The number of horizontal lines ("threads") shows the request rate. Filled marks
- * show failures, and hollow marks show refusals.
+ * Timeline of a call's traffic, with one bar per step. The label states the rate of the highest bar. Filled red
+ * bars show failures, and hollow bars show refusals. Changes are marked above the bars, so that they cover no data.
  */
-export function Threads({ window, series, busiest, onChoose }: ThreadsProps) {
-  const width = 100 / (series.length || 1);
+export function Threads({ window, series, onChoose }: ThreadsProps) {
+  const { fromMillis, untilMillis, stepMillis, at } = window;
+  const steps = (untilMillis - fromMillis) / stepMillis;
+  const lastShare = window.isLive ? Math.min(1, steps - series.length + 1) : 1;
+  const { peak, paths } = stripShapes(series, stepMillis / 1_000, (lastShare * stepMillis) / 1_000);
+  const x = (millis: number) => percents(place(window, millis));
   const choose = (event: MouseEvent) => {
     const box = (event.currentTarget as Element).getBoundingClientRect();
-    onChoose?.(window.fromMillis + ((event.clientX - box.left) / box.width) * (window.untilMillis - window.fromMillis));
+    // Select the end of the clicked step, because the figures cover the time before the selection.
+    const step = Math.ceil(((event.clientX - box.left) / box.width) * steps);
+    onChoose?.(Math.min(untilMillis, fromMillis + step * stepMillis));
   };
   return (
     <svg class="threads" height="32" aria-hidden="true" onClick={onChoose && choose}>
-      {window.marks.map((mark) => (
-        <line
-          key={mark.index}
-          class="mark"
-          x1={percents(place(window, mark.atMillis))}
-          x2={percents(place(window, mark.atMillis))}
-          y1="0"
-          y2="100%"
-        />
+      {window.marks.map((mark, index) => (
+        <line key={index} class="tick" x1={x(mark.atMillis)} x2={x(mark.atMillis)} y1="3" y2="10" />
       ))}
-      {runsOf(series, busiest).flatMap((run) =>
-        Array.from({ length: run.threads }, (_, thread) => (
-          <rect
-            key={`${run.from} ${thread}`}
-            class="run"
-            x={percents(run.from * width)}
-            width={percents((run.until - run.from) * width)}
-            y={15.4 + (thread - (run.threads - 1) / 2) * 3}
-            height="1.3"
-          />
-        )),
+      <svg y="12" height="18" viewBox={`0 0 ${steps} 1`} preserveAspectRatio="none">
+        {unknownRuns(window.covered).map(({ from, until }) => (
+          <rect key={from} class="no-data" x={from} width={until - from} height="1" />
+        ))}
+        {Object.entries(paths).map(([kind, path]) => path && <path key={kind} class={kind} d={path} />)}
+      </svg>
+      {peak > 0 && (
+        <>
+          <line class="peak" x2="100%" y1="12" y2="12" />
+          <text y="10">{rate(peak)}/s</text>
+        </>
       )}
-      {series.map(([, failures, refusals, denials = 0], step) => {
-        if (refusals > 0 || (denials > 0 && failures === 0))
-          return (
-            <rect
-              key={step}
-              class={refusals > 0 ? "cut" : "cut denied"}
-              x={percents((step + 0.29) * width)}
-              width={percents(0.42 * width)}
-              y="10.5"
-              height="11"
-              rx="1"
-            />
-          );
-        return failures > 0 ? (
-          <rect
-            key={step}
-            class="knot"
-            x={percents((step + 0.25) * width)}
-            width={percents(0.5 * width)}
-            y="9"
-            height="14"
-            rx="1.5"
-          />
-        ) : null;
-      })}
-      <line
-        class="cursor"
-        x1={percents(place(window, window.at ?? window.untilMillis))}
-        x2={percents(place(window, window.at ?? window.untilMillis))}
-        y1="-1"
-        y2="33"
-      />
+      {at !== undefined && at >= fromMillis && at <= untilMillis && (
+        <line class="cursor" x1={x(at)} x2={x(at)} y1="-1" y2="33" />
+      )}
     </svg>
   );
-}
-
-interface ThreadRun {
-  from: number;
-  until: number;
-  threads: number;
-}
-
-/** Number of steps on each side over which the rate is averaged, so that noise does not change the number of lines. */
-const SMOOTHED_STEPS = 4;
-
-function runsOf(series: readonly StepCounts[], busiest: number): ThreadRun[] {
-  const runs: ThreadRun[] = [];
-  const served = series.map(([requests, , refusals, denials = 0]) => Math.max(0, requests - refusals - denials));
-  served.forEach((own, step) => {
-    const near = served
-      .slice(Math.max(0, step - SMOOTHED_STEPS), step + SMOOTHED_STEPS + 1)
-      .filter((count) => count > 0);
-    const threads = own > 0 ? threadCount(near.reduce((sum, count) => sum + count, 0) / near.length, busiest) : 0;
-    const last = runs.at(-1);
-    if (last?.threads === threads) last.until = step + 1;
-    else runs.push({ from: step, until: step + 1, threads });
-  });
-  return runs;
 }
 
 const LABEL_CHARS_MAX = 30;
@@ -152,8 +104,8 @@ export function TimeMarks({ window }: { window: TimeWindow }) {
   return (
     <svg ref={axis} class="marks" height="34" role="group" aria-label="Changes">
       {marks.map((mark, index) => (
-        <a key={mark.index} href={link`changes?index=${mark.index}`}>
-          <title>{`${clock(mark.atMillis)} ${mark.text}`}</title>
+        <a key={index} href={link`changes?index=${mark.index}`}>
+          <title>{`${exactTime(mark.atMillis)} ${mark.text}`}</title>
           <rect class="target" x={percents(mark.place)} y="0" width="24" height="34" />
           <line class="mark" x1={percents(mark.place)} x2={percents(mark.place)} y1="19" y2="34" />
           {sides[index] && (
@@ -177,7 +129,26 @@ function textWidth(text: string): number {
   return measure.measureText(text).width;
 }
 
-const STEP_MILLIS = 15_000;
+/** Invites the user to select a moment, or offers to clear the selection. */
+export function SelectionNote({ window, onChoose }: { window: TimeWindow; onChoose: (millis: undefined) => void }) {
+  return window.at === undefined ? (
+    <span class="soft">Select a time to see its traffic and findings</span>
+  ) : (
+    <span>
+      Traffic at {exactTime(window.at)}{" "}
+      <button type="button" class="plain" onClick={() => onChoose(undefined)}>
+        Clear selection
+      </button>
+    </span>
+  );
+}
+
+/** Describes the time axis for use after "the", such as `last 15 minutes`. */
+export const axisWords = ({ fromMillis, untilMillis, stepMillis, isLive }: TimeWindow) =>
+  periodWords({
+    millis: Math.ceil((untilMillis - fromMillis) / stepMillis) * stepMillis,
+    until: isLive ? undefined : untilMillis,
+  });
 
 /** A slider that selects a time within the window, with time labels below it. */
 export function MomentSlider({
@@ -187,7 +158,7 @@ export function MomentSlider({
   window: TimeWindow;
   onChoose: (millis: number | undefined) => void;
 }) {
-  const { fromMillis, untilMillis, at } = window;
+  const { fromMillis, untilMillis, stepMillis, at } = window;
   const ticks = [0, 1 / 3, 2 / 3, 1];
   const value = at ?? untilMillis;
   return (
@@ -195,14 +166,14 @@ export function MomentSlider({
       <input
         type="range"
         aria-label="Selected time"
-        aria-valuetext={at === undefined ? "now" : clock(value, true)}
+        aria-valuetext={at === undefined && window.isLive ? "now" : exactTime(value)}
         min={fromMillis}
         max={untilMillis}
-        step={STEP_MILLIS}
+        step={stepMillis}
         value={value}
         onInput={(event) => {
           const chosen = event.currentTarget.valueAsNumber;
-          onChoose(chosen > untilMillis - STEP_MILLIS ? undefined : chosen);
+          onChoose(chosen > untilMillis - stepMillis ? undefined : chosen);
         }}
       />
       <span class="ticks" aria-hidden="true">

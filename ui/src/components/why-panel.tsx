@@ -5,8 +5,10 @@ import { sentence } from "../core/format";
 import { url } from "../core/paths";
 import { useResource } from "../core/resource";
 import { link } from "../core/router";
+import type { FindingEvidence } from "../data/observations";
 import { CommandBlock } from "./code";
 import { Dialog } from "./dialog";
+import { Evidence } from "./evidence";
 import { Icon, type IconKind } from "./icon";
 import { LoadedData } from "./loaded-data";
 import { StatusMark } from "./status";
@@ -33,6 +35,7 @@ export interface Explanation {
   Cause: string;
   Remedy: string;
   Steps: readonly ExplainStep[];
+  Evidence?: FindingEvidence | null;
 }
 
 /** API path of the explanation being shown, or `undefined` if the panel is closed. */
@@ -104,6 +107,7 @@ export function ExplanationSteps({ explanation }: { explanation: Explanation }) 
       {explanation.Remedy && (
         <CommandBlock text={explanation.Remedy} label={verdict === UNKNOWN ? "How to find out" : "How to fix it"} />
       )}
+      <Evidence of={explanation.Evidence} isOpen />
       <ol class="steps">
         {explanation.Steps.map((step, index) => (
           <li key={index} class={step.ID === explanation.Cause && step.Verdict === "failed" ? "cause" : step.Verdict}>

@@ -19,6 +19,13 @@ interface CanaryEntry {
 
 export const isOfCanary = ({ Kind, Name }: CatalogChange) => Kind === "config-entry" && Name.startsWith("canary/");
 
+/**
+ * Returns whether a change is marked on time axes because it can affect traffic. The page of a service also marks
+ * the registrations of that service.
+ */
+export const isMarked = ({ Kind, Name }: CatalogChange, service: string) =>
+  ["config-entry", "leader", "restore"].includes(Kind) || (Kind === "service" && Name === service);
+
 /** Returns the changes with readable summaries, omitting bookkeeping updates of canaries. */
 export function wordedChanges(changes: readonly CatalogChange[]): CatalogChange[] {
   return changes.flatMap((change) => {

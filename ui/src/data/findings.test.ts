@@ -1,8 +1,18 @@
 import assert from "node:assert/strict";
 import test from "node:test";
 
-import { blindSpots, concernsCall, groupFindings, subjectTitle, verdictTitle, type ReportState } from "./findings";
+import {
+  anomalyFindings,
+  unexplainedCalls,
+  blindSpots,
+  concernsCall,
+  groupFindings,
+  subjectTitle,
+  verdictTitle,
+  type ReportState,
+} from "./findings";
 import type { DiagnosticFinding, DiagnosticReport } from "./observations";
+import { call, report } from "./test-traffic";
 
 const finding = (more: Partial<DiagnosticFinding> = {}): DiagnosticFinding => ({
   Node: "",
@@ -27,7 +37,6 @@ test("title is 'All is well' only for a complete report without findings", () =>
   const cases: [ReportState, string][] = [
     [state({ Nodes: { ...ALL, Reported: 2, Missing: ["n3"] } }), "No report from n3."],
     [state({ Nodes: { ...ALL, Reported: 1 } }), "No report from 2 nodes."],
-    [state({ Nodes: { ...ALL, Pending: ["n1", "n2"] } }), "The first checks are still running on n1 and n2."],
     [state({ Unreachable: [{ Server: "s2", Error: "timeout" }] }), "No answer from s2."],
     [state({ Complete: false }), "Your token may not read all findings."],
     [{ ...state(), staleSince: 1 }, "The cluster has no leader, so the findings may be out of date."],
@@ -40,6 +49,38 @@ test("title is 'All is well' only for a complete report without findings", () =>
     assert.equal(verdictTitle(partial), "Not everything could be checked", spot);
     assert.deepEqual(blindSpots(partial), [spot]);
   }
+});
+
+test("title says that the checks are running while agents have no results", () => {
+  const Nodes = { ...ALL, Pending: ["n1", "n2"] };
+  assert.deepEqual(blindSpots(state({ Nodes })), ["The first checks are still running on n1 and n2."]);
+  assert.equal(verdictTitle(state({ Nodes })), "Checks are still running");
+  assert.equal(verdictTitle(state({ Nodes, Findings: [finding()] })), "1 problem so far, checks are still running");
+});
+
+test("findings are not presented as complete while a call fails without a finding", () => {
+  const title = (Findings: DiagnosticFinding[], Failures: number, SinceMillis: number) => {
+    const current = state({ Findings });
+    return verdictTitle(current, unexplainedCalls(current.data, report(call({ Failures, SinceMillis }))));
+  };
+  const about = (Source: string) => finding({ Subject: { Kind: "call", Name: "b", Source } });
+  assert.equal(title([finding()], 24, 30_000), "1 problem so far, checks are still running");
+  assert.equal(title([about("other")], 24, 30_000), "1 problem so far, checks are still running");
+  assert.equal(title([about("a")], 24, 30_000), "1 problem needs attention");
+  assert.equal(title([], 24, 0), "Some calls fail without a finding");
+  assert.equal(title([], 2, 30_000), "All is well");
+});
+
+test("past anomalies are nested under their cause", () => {
+  const anomaly = { ID: "calls.failing", Detail: "", Hint: "", Evidence: null };
+  const [cause, ...others] = anomalyFindings([
+    { ...anomaly, Source: "", Destination: "db", Outage: true, CausedBy: null },
+    { ...anomaly, Source: "web", Destination: "api", Outage: false, CausedBy: 0 },
+  ]);
+  assert.deepEqual(
+    [cause?.Status, cause?.Subject?.Kind, cause?.consequences.map(subjectTitle), others],
+    ["critical", "service", ["web → api"], []],
+  );
 });
 
 test("identical findings from several nodes are merged, and critical ones sort first", () => {

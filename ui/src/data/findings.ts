@@ -5,8 +5,9 @@
  */
 import type { ApiError } from "../core/api-error";
 import { count, names } from "../core/format";
-import { callTitle } from "./call-names";
-import type { DiagnosticFinding, DiagnosticReport } from "./observations";
+import { callTitle, isService } from "./call-names";
+import { totalRow } from "./calls";
+import type { DiagnosticFinding, DiagnosticReport, TrafficAnomaly, TrafficCall, TrafficReport } from "./observations";
 
 /** A finding merged across all nodes that report identical text. */
 export interface GroupedFinding extends Omit<DiagnosticFinding, "Node" | "CausedBy"> {
@@ -49,6 +50,19 @@ export function groupFindings(findings: readonly DiagnosticFinding[]): GroupedFi
     : causes.sort((a, b) => Number(b.Status === "critical") - Number(a.Status === "critical"));
 }
 
+/** Groups the anomalies of a past time in the same way as current findings. */
+export function anomalyFindings(anomalies: readonly TrafficAnomaly[]): GroupedFinding[] {
+  return groupFindings(
+    anomalies.map(({ Source, Destination, Outage, ...anomaly }) => ({
+      ...anomaly,
+      Node: "",
+      Group: "Calls",
+      Status: Outage ? "critical" : "warning",
+      Subject: { Kind: Source === "" ? "service" : "call", Name: Destination, Source },
+    })),
+  );
+}
+
 /** Returns the nodes that report a finding, excluding the node that is its subject. */
 export const reporters = ({ nodes, Subject }: GroupedFinding) => nodes.filter((node) => node !== Subject?.Name);
 
@@ -60,7 +74,11 @@ export function subjectTitle({ Subject, Group }: GroupedFinding): string {
 }
 
 /** Returns whether a finding is about the given call or its destination service. */
-export function concernsCall({ Subject }: GroupedFinding, source: string, destination: string): boolean {
+export function concernsCall(
+  { Subject }: Pick<DiagnosticFinding, "Subject">,
+  source: string,
+  destination: string,
+): boolean {
   return (
     Subject?.Name === destination &&
     (Subject.Kind === "service" || (Subject.Kind === "call" && Subject.Source === source))
@@ -96,12 +114,56 @@ export function blindSpots({ data, error, staleSince }: ReportState): string[] {
   ].filter((spot) => spot !== false);
 }
 
+/** Share of failed requests from which a call is expected to have a finding. */
+const EXPLAINED_SHARE = 0.05;
+/** Number of failures below which a call is not expected to have a finding. */
+const EXPLAINED_FAILURES_MIN = 5;
+
+/** Failing calls that no finding mentions. */
+export interface UnexplainedCalls {
+  titles: string[];
+  /** Whether the checks may not have seen the failures yet. */
+  arePending: boolean;
+}
+
+/**
+ * Compares the findings with the traffic of the last minute. Checks run less often than traffic is reported, so
+ * the findings lag behind at the start of an outage and must not be presented as complete.
+ */
+export function unexplainedCalls(
+  data: DiagnosticReport | undefined,
+  traffic: TrafficReport | undefined,
+): UnexplainedCalls {
+  // Findings that the token may not read have no subject, so it is unknown which calls they explain.
+  const isExplained = ({ Source, Destination }: TrafficCall) =>
+    data?.Complete === false ||
+    data?.Findings.some(
+      (finding) => concernsCall(finding, Source, Destination) || finding.Evidence?.Affected.includes(Destination),
+    );
+  const calls = (traffic?.Calls ?? []).filter(
+    (call) =>
+      isService(call.Destination) &&
+      call.Failures >= EXPLAINED_FAILURES_MIN &&
+      totalRow(call).failed >= EXPLAINED_SHARE &&
+      !isExplained(call),
+  );
+  const isRecent = calls.some(({ SinceMillis }) => SinceMillis > (traffic?.FromMillis ?? 0));
+  return {
+    titles: calls.map(({ Source, Destination }) => callTitle(Source, Destination)),
+    arePending: calls.length > 0 && (isRecent || !data || Boolean(data.Nodes?.Pending?.length)),
+  };
+}
+
 export const ALL_IS_WELL = "All is well";
 
 /** Returns the heading of the overview. It counts root causes, and is "All is well" only if the report is complete. */
-export function verdictTitle(state: ReportState): string {
+export function verdictTitle(state: ReportState, unexplained?: UnexplainedCalls): string {
   const findings = groupFindings(state.data?.Findings ?? []).length;
+  const isRunning = !state.error && (unexplained?.arePending === true || Boolean(state.data?.Nodes?.Pending?.length));
+  if (findings > 0 && isRunning) return `${count(findings, "problem")} so far, checks are still running`;
   if (findings > 0) return findings === 1 ? "1 problem needs attention" : `${findings} problems need attention`;
+  if (isRunning) return "Checks are still running";
   if (blindSpots(state).length > 0) return "Not everything could be checked";
+  if (unexplained?.titles.length) return "Some calls fail without a finding";
   return state.data ? ALL_IS_WELL : "Overview";
 }

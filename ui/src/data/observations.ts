@@ -50,6 +50,38 @@ export interface TrafficCall extends ResponseCounts {
   Series: readonly StepCounts[];
   /** Per-version metrics, as measured at the called instances. Empty if there is only one version. */
   Subsets: readonly TrafficSubset[];
+  /** Older servers omit this field and all that follow. */
+  Timeouts?: number;
+  /** Number of responses for each gRPC status, such as `UNAVAILABLE`. */
+  GRPCStatuses?: Readonly<Record<string, number>>;
+  RequestBytes?: number;
+  ResponseBytes?: number;
+  Connections?: ConnectionSignals | null;
+  /** Only sent for `by=instance`. */
+  Instances?: readonly TrafficInstance[];
+}
+
+/** Metrics of the TCP connections of a call. */
+export interface ConnectionSignals {
+  Closed: number;
+  ClosedBySource: number;
+  ClosedByDestination: number;
+  MeanLifetimeMillis: number;
+  /** Number of responses for which the time to the first byte was measured. */
+  Responses: number;
+  FirstByteP50Millis: number;
+  FirstByteP95Millis: number;
+  /** Average number of connections that have waited more than a second for a response. */
+  Stalled: number;
+}
+
+/** The part of a call that one instance has sent or received. */
+export interface TrafficInstance extends Omit<TrafficSubset, "Subset"> {
+  Side: "source" | "destination";
+  Instance: string;
+  Node: string;
+  /** Empty if the instance has no version. */
+  Version: string;
 }
 
 export interface TrafficSubset extends ResponseCounts {
@@ -61,12 +93,16 @@ export interface TrafficSubset extends ResponseCounts {
   Series: readonly StepCounts[];
 }
 
-/** `GET /v1/internal/ui/traffic?window=1m&until=MILLIS&service=NAME` */
+/** `GET /v1/internal/ui/traffic?window=1m&until=MILLIS&service=NAME&by=instance` */
 export interface TrafficReport extends ReportCoverage {
   FromMillis: number;
   UntilMillis: number;
   StepSeconds: number;
   Steps: number;
+  /** Whether each step has data. Older servers omit this field. */
+  Covered?: readonly boolean[];
+  /** The oldest time for which any agent has data, or 0 if it is unknown. Older servers omit this field. */
+  RetainedSinceMillis?: number;
   Calls: readonly TrafficCall[];
   /** Traffic that each gateway receives from outside the mesh. Older servers omit this field. */
   Clients?: readonly TrafficCall[];
@@ -186,6 +222,40 @@ export interface DiagnosticFinding {
    * field.
    */
   CausedBy?: number | null;
+  Evidence?: FindingEvidence | null;
+}
+
+/** The observations on which a finding or an explanation is based. */
+export interface FindingEvidence {
+  Confidence: "high" | "medium" | "low";
+  /** Time at which the problem began, or 0 if it is unknown. */
+  BeganMillis: number;
+  Observations: readonly string[];
+  /** Changes to the component shortly before the problem began. */
+  Changes: readonly { AtMillis: number; Summary: string }[];
+  /** What the agents could not observe. */
+  Gaps: readonly string[];
+  /** Keys of the services that the problem affects. */
+  Affected: readonly string[];
+}
+
+export interface TrafficAnomaly {
+  ID: string;
+  Source: string;
+  Destination: string;
+  Outage: boolean;
+  Detail: string;
+  Hint: string;
+  /** Index of the root cause in `Anomalies`, or `null` if this anomaly is a root cause. */
+  CausedBy: number | null;
+  Evidence: FindingEvidence | null;
+}
+
+/** `GET /v1/internal/ui/anomalies?at=MILLIS` */
+export interface AnomalyReport extends ReportCoverage {
+  Anomalies: readonly TrafficAnomaly[];
+  /** Calls with too few requests for a comparison. */
+  NotEnoughData: readonly { Source: string; Destination: string }[];
 }
 
 /** `GET /v1/internal/ui/diagnostics` */
@@ -198,9 +268,9 @@ export interface DiagnosticReport extends ReportCoverage {
 export interface CatalogChange {
   Index: number;
   AtMillis: number;
-  /** `config-entry`, `service`, `check`, `node`, `leader`, `acl` or `ca`. */
+  /** `config-entry`, `service`, `check`, `node`, `leader`, `acl`, `ca` or `restore`. */
   Kind: string;
-  /** Name of the changed object. For a config entry, this is `kind/name`. */
+  /** Name of the changed object. For a config entry, this is `kind/name`. A restore has no name. */
   Name: string;
   Node: string;
   AccessorID: string;

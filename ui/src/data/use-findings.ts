@@ -4,6 +4,7 @@ import { useResource, type Resource } from "../core/resource";
 import { link } from "../core/router";
 import { groupFindings, type GroupedFinding } from "./findings";
 import type { DiagnosticReport } from "./observations";
+import { inRange } from "./use-time-range";
 
 const PENDING_MILLIS = 1_000;
 
@@ -24,8 +25,8 @@ export function useFindings(): { report: Resource<DiagnosticReport>; findings: G
 /** Returns the URL of the page for the subject of a finding. */
 export function subjectHref({ Subject }: GroupedFinding): string | undefined {
   const { Kind = "", Name = "", Source = "" } = Subject ?? {};
-  if (Kind === "call") return link`traffic?source=${Source}&destination=${Name}`;
-  if (Kind === "service") return link`services/${Name}`;
+  if (Kind === "call") return inRange(link`traffic?source=${Source}&destination=${Name}`);
+  if (Kind === "service") return inRange(link`services/${Name}`);
   if (Kind === "node") return link`nodes/${Name}`;
   const [kind = "", ...name] = Name.split("/");
   return Kind === "entry" ? link`config/${kind}/${name.join("/")}` : undefined;

@@ -4,34 +4,59 @@ import type { TimeMark, TimeWindow } from "../components/threads";
 import { sentence } from "../core/format";
 import { withQuery } from "../core/paths";
 import { useResource, type Resource } from "../core/resource";
-import { useParameter } from "../core/router";
+import { setParameter } from "../core/router";
 import { callRows, seriesByCall, type CallRow } from "./calls";
-import { wordedChanges } from "./changes";
+import { isMarked, wordedChanges } from "./changes";
+import { DEFAULT_GROUPING, groupedReport, needsInstances, type Grouping } from "./grouping";
 import type { ChangeReport, RefusalReport, StepCounts, TrafficReport } from "./observations";
 import { DENY, withWildcardDenials } from "./refusal-reasons";
+import { figuresSpan, MINUTE_MILLIS, periodWords, refreshMillis, type TimeRange, type TrafficSpan } from "./time-range";
+import { useTimeRange } from "./use-time-range";
 
 export interface ObservedTraffic {
-  /** Report for the minute that ends at the selected time. */
-  minute: Resource<TrafficReport>;
-  /** Report for the last 15 minutes. */
-  history: TrafficReport | undefined;
+  range: TimeRange;
+  /** The time that `figures` and `rows` cover: the range, or the step before the selected moment. */
+  span: TrafficSpan;
+  /** Describes the time that `figures` covers, such as `last 6 hours`. */
+  period: string;
+  /** The past time whose findings belong to `figures`, or `undefined` for the present. */
+  pastMillis: number | undefined;
+  figures: Resource<TrafficReport>;
+  /** Report for the whole time axis. */
+  history: Resource<TrafficReport>;
   rows: CallRow[];
-  /** Time series for the last 15 minutes, by row key. */
+  /** Time series for the whole time axis, by row key. */
   series: ReadonlyMap<string, readonly StepCounts[]>;
   window: TimeWindow;
-  stepMillis: number;
-  /** Whether the initial requests have completed or failed. */
-  isSettled: boolean;
-  /** Selects a time, or the current time if `undefined`. The selection is stored in the URL as `?at=`. */
+  /** Time before which changes are unknown, or 0 if all changes are known. */
+  markedSinceMillis: number;
+  /** Selects a moment, or the whole range if `undefined`. The selection is stored in the URL as `?at=`. */
   choose: (millis: number | undefined) => void;
 }
 
-const WINDOW_MILLIS = 900_000;
-/**
- * Kinds of changes that are marked on the timeline because they can affect traffic. A service's page also marks
- * that service's registrations.
- */
-const MARKED_KINDS = new Set(["config-entry", "leader"]);
+/** Step of the live data, which is assumed until a report has loaded. */
+const LIVE_STEP_SECONDS = 15;
+/** The API's default and maximum number of changes per request. */
+const [CHANGES_FEW, CHANGES_MAX] = [100, 500];
+
+/** Returns the arguments of `useResource` for a traffic report. A span with a fixed end is read only once. */
+export function trafficRequest(
+  { millis, until }: TrafficSpan,
+  service: string,
+  hasInstances: boolean,
+): Parameters<typeof useResource> {
+  const parameters = {
+    window: `${Math.ceil(millis / MINUTE_MILLIS)}m`,
+    until,
+    service,
+    by: hasInstances ? "instance" : "",
+  };
+  return [
+    withQuery("/v1/internal/ui/traffic", parameters),
+    until === undefined ? ["traffic"] : [],
+    { atMostEveryMillis: refreshMillis(millis), keepsPrevious: true },
+  ];
+}
 
 /** Loads a traffic report. If it has denials, also loads the refused requests to identify wildcard rules. */
 export function useTrafficReport(...request: Parameters<typeof useResource>): Resource<TrafficReport> {
@@ -39,7 +64,7 @@ export function useTrafficReport(...request: Parameters<typeof useResource>): Re
   const hasDenials = report.data?.Calls.some(({ Reasons }) => DENY in Reasons);
   const denials = useResource<RefusalReport>(
     hasDenials ? `/v1/internal/ui/refusals?reason=${DENY}` : undefined,
-    ["refusals"],
+    request[1]?.length ? ["refusals"] : [],
     { atMostEveryMillis: 5_000 },
   ).data;
   return {
@@ -51,44 +76,72 @@ export function useTrafficReport(...request: Parameters<typeof useResource>): Re
   };
 }
 
-/** Loads the data for the traffic graph, the call table and their time axis, for one service or for all. */
-export function useTraffic(service = ""): ObservedTraffic {
-  const [at, setAt] = useParameter("at");
-  const until = Number(at) > 0 ? Number(at) : undefined;
-  const path = (window: string, until?: number) =>
-    withQuery(`/v1/internal/ui/traffic?window=${window}`, { until, service });
-  const minute = useTrafficReport(path("1m", until), until ? [] : ["traffic"], { keepsPrevious: true });
-  const long = useTrafficReport(path("15m"), ["traffic"], { atMostEveryMillis: 15_000 });
+/**
+ * Loads the data for the traffic graph, the call table and their time axis, for one service or for all. The time
+ * range comes from the URL.
+ */
+export function useTraffic(service = "", grouping: Grouping = DEFAULT_GROUPING): ObservedTraffic {
+  const range = useTimeRange();
+  const { axisMillis, until, at } = range;
+  const hasInstances = needsInstances(grouping);
+  const history = useTrafficReport(...trafficRequest({ millis: axisMillis, until }, service, hasInstances));
+  const stepMillis = (history.data?.StepSeconds ?? LIVE_STEP_SECONDS) * 1_000;
+  const span = figuresSpan(range, stepMillis);
+  const figures = useTrafficReport(...trafficRequest(span, service, hasInstances));
+  const isSlow = axisMillis > 15 * MINUTE_MILLIS;
+  const limit = isSlow || until ? CHANGES_MAX : CHANGES_FEW;
   const changes = useResource<ChangeReport>(
-    "/v1/internal/ui/changes?limit=100",
-    service ? ["config", "leader", "services"] : ["config", "leader"],
-  ).data?.Changes;
+    `/v1/internal/ui/changes?limit=${limit}`,
+    until ? [] : service ? ["config", "leader", "services"] : ["config", "leader"],
+    { atMostEveryMillis: isSlow ? refreshMillis(axisMillis) : 0 },
+  ).data;
 
-  const rows = useMemo(() => (minute.data ? callRows(minute.data, long.data) : []), [minute.data, long.data]);
-  const series = useMemo(
-    () => (long.data ? seriesByCall(long.data, minute.data) : new Map<string, readonly StepCounts[]>()),
-    [long.data, minute.data],
-  );
+  const { rows, series } = useMemo(() => {
+    const [latest, all] = [figures.data, history.data].map((report) => report && groupedReport(report, grouping));
+    return {
+      rows: latest && hasData(latest) ? callRows(latest, all) : [],
+      series: all ? seriesByCall(all, latest) : new Map<string, readonly StepCounts[]>(),
+    };
+  }, [figures.data, history.data, grouping]);
   const window = useMemo((): TimeWindow => {
-    const untilMillis = long.data?.UntilMillis ?? Date.now();
-    const fromMillis = long.data?.FromMillis ?? untilMillis - WINDOW_MILLIS;
-    const isMarked = (change: ChangeReport["Changes"][number]) =>
-      (MARKED_KINDS.has(change.Kind) || (change.Kind === "service" && change.Name === service)) &&
-      change.AtMillis > fromMillis;
-    const marks = wordedChanges(changes ?? [])
-      .filter(isMarked)
-      .map((change): TimeMark => ({ atMillis: change.AtMillis, text: sentence(change.Summary), index: change.Index }));
-    return { fromMillis, untilMillis, marks, ...(until && { at: until }) };
-  }, [long.data, changes, until, service]);
-  const choose = (millis: number | undefined) => setAt(millis === undefined ? "" : String(Math.round(millis)));
+    const untilMillis = history.data?.UntilMillis ?? until ?? Date.now();
+    const fromMillis = history.data?.FromMillis ?? untilMillis - axisMillis;
+    const marks = wordedChanges(changes?.Changes ?? [])
+      // A live axis also marks the changes made since its last refresh, at its end.
+      .filter(
+        (change) => isMarked(change, service) && change.AtMillis > fromMillis && change.AtMillis <= (until ?? Infinity),
+      )
+      .map((change): TimeMark => ({
+        atMillis: Math.min(change.AtMillis, untilMillis),
+        text: sentence(change.Summary),
+        index: change.Index,
+      }));
+    return { fromMillis, untilMillis, stepMillis, isLive: !until, covered: history.data?.Covered, marks, at };
+  }, [history.data, changes, axisMillis, until, at, service]);
+  const isTruncated = changes && (changes.Changes.length >= limit || changes.KnownAfter > 0);
+  // Describe the report rather than the request, because servers keep older data only in longer steps.
+  const shown = figures.data && {
+    millis: figures.data.Steps * figures.data.StepSeconds * 1_000,
+    until: span.until && figures.data.UntilMillis,
+  };
   return {
-    minute,
-    history: long.data,
+    range,
+    span,
+    period: periodWords(shown ?? span),
+    pastMillis: span.until,
+    figures,
+    history,
     rows,
     series,
     window,
-    stepMillis: (long.data?.StepSeconds ?? 15) * 1_000,
-    isSettled: !minute.isLoading && !long.isLoading,
-    choose,
+    markedSinceMillis: (isTruncated && changes.Changes.at(-1)?.AtMillis) || 0,
+    choose: (millis) => setParameter("at", millis === undefined ? "" : String(Math.round(millis))),
   };
+}
+
+const hasData = ({ Covered, Calls }: TrafficReport) => Calls.length > 0 || (Covered?.includes(true) ?? true);
+
+/** Explains why a period has no calls. A period without data must not look like a period without traffic. */
+export function noCallsText({ figures: { data }, period }: ObservedTraffic): string {
+  return data && !hasData(data) ? `There is no data for the ${period}.` : `No calls in the ${period}.`;
 }

@@ -12,7 +12,7 @@ export const BARS_MAX = 6;
 export const BAR_STEP = 7;
 /** Horizontal space between two texts on the same line. */
 const GAP = 8;
-const VERSION_NAME_MAX = 80;
+const VERSION_NAME_MAX = 170;
 /** Card widths are rounded up to this step, so that the layout does not shift whenever a metric changes. */
 const WIDTH_STEP = 24;
 

@@ -52,7 +52,11 @@ export interface TrafficGraphModel {
 }
 
 /** Maximum number of services for which boxes are drawn as cards with metrics. */
-const DETAILED_MAX = 14;
+export const DETAILED_MAX = 14;
+/** Maximum number of version rows in a box. Rows are sorted by severity, so failing versions are always shown. */
+const VERSIONS_MAX = 8;
+/** Name of the row that combines the versions beyond `VERSIONS_MAX`. */
+const OTHER_VERSIONS = "others";
 
 export function graphModel(
   rows: readonly CallRow[],
@@ -92,9 +96,9 @@ export function graphModel(
   for (const row of calls) {
     const [source, target] = [boxes.get(boxOf.get(row.source) ?? ""), boxes.get(boxOf.get(row.destination) ?? "")];
     if (!source || !target) continue;
-    addFigures(source, target, row, isDetailed);
+    const version = isDetailed ? versionRow(target, row.subset) : "";
+    addFigures(source, target, row, version);
     if (source === target && row.source !== row.destination) continue;
-    const version = isDetailed ? row.subset : "";
     const key = `${source.id} ${target.id} ${version}`;
     const bundle = bundles.get(key) ?? {
       key,
@@ -121,7 +125,12 @@ export function graphModel(
   return { boxes: [...boxes.values()], bundles: [...bundles.values()], isDetailed };
 }
 
-function addFigures(source: GraphBox, target: GraphBox, row: CallRow, isDetailed: boolean): void {
+function versionRow({ versions }: GraphBox, subset: string): string {
+  const hasRow = subset === "" || versions.length < VERSIONS_MAX || versions.some(({ name }) => name === subset);
+  return hasRow ? subset : OTHER_VERSIONS;
+}
+
+function addFigures(source: GraphBox, target: GraphBox, row: CallRow, name: string): void {
   if (row.isTcp) source.hasTcp = target.hasTcp = true;
   source.sent += row.perSecond;
   source.hasTrouble ||= isRefused(row);
@@ -131,9 +140,9 @@ function addFigures(source: GraphBox, target: GraphBox, row: CallRow, isDetailed
   target.received += row.perSecond;
   // If all requests fail, the latency may be that of the proxy's own errors.
   if (row.failed < 1) target.p95 = Math.max(target.p95, row.p95);
-  if (!isDetailed || row.subset === "") return;
-  let version = target.versions.find((other) => other.name === row.subset);
-  if (!version) target.versions.push((version = { name: row.subset, share: 0, p95: 0, failed: 0 }));
+  if (name === "") return;
+  let version = target.versions.find((other) => other.name === name);
+  if (!version) target.versions.push((version = { name, share: 0, p95: 0, failed: 0 }));
   version.share += row.perSecond;
   version.p95 = Math.max(version.p95, row.p95);
   version.failed = Math.max(version.failed, row.failed);

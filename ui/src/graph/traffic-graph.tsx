@@ -7,6 +7,7 @@ import { link, navigate } from "../core/router";
 import { isService } from "../data/call-names";
 import type { ServiceSummary } from "../data/catalog";
 import type { CallRow } from "../data/calls";
+import { inRange } from "../data/use-time-range";
 import { drawGraph, newMemory, type DrawnBox, type DrawnBundle, type GraphDrawing } from "./drawing";
 import type { FoldOptions } from "./fold";
 import { BoxContent, BundleThreads } from "./graph-parts";
@@ -42,8 +43,8 @@ const SCALE_MIN = 0.84;
 const SCALE_MIN_BESIDE_PANEL = 0.66;
 const LABEL_BASELINE = 12;
 
-const serviceHref = (service: string) => link`services/${service}`;
-const trafficHref = (row: CallRow) => link`traffic?source=${row.source}&destination=${row.destination}`;
+const serviceHref = (service: string) => inRange(link`services/${service}`);
+const trafficHref = (row: CallRow) => inRange(link`traffic?source=${row.source}&destination=${row.destination}`);
 
 /**
  * Graph of the calls between services. Each call is drawn as a bundle of lines, with more lines for higher rates. A

@@ -40,6 +40,7 @@ const KNOTS: Readonly<Record<string, string>> = {
   "config-entry": "made",
   acl: "made",
   ca: "made",
+  restore: "made",
   leader: "made leads",
 };
 
@@ -57,6 +58,9 @@ function ChangeDetails({ change, onUndo }: { change: CatalogChange; onUndo: () =
   return (
     <div class="change-details">
       {isEditable && before + after !== "" && <Difference before={before} after={after} />}
+      {change.Kind === "restore" && (
+        <p>A restore replaces the state of the cluster, so it concerns every service. It cannot be undone.</p>
+      )}
       <p class="buttons">
         {isEditable && entryOf(change) && (
           <button type="button" class="button" onClick={onUndo}>

@@ -24,6 +24,7 @@ const KINDS: Readonly<Record<string, string>> = {
   leader: "leader",
   acl: "access control",
   ca: "certificates",
+  restore: "restores",
 };
 /** The API's default and maximum number of changes per request. */
 const FIRST = 100;

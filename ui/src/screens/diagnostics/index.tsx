@@ -1,4 +1,5 @@
 import { BlindSpots } from "../../components/blind-spots";
+import { Evidence } from "../../components/evidence";
 import { FilterBar, useFilter } from "../../components/field";
 import { EmptyMessage, ErrorMessage, Loading } from "../../components/loaded-data";
 import { Page, Section } from "../../components/page";
@@ -94,6 +95,7 @@ function FindingList({ findings }: { findings: readonly GroupedFinding[] }) {
                 {finding.nodes.length > 0 && `Reported by ${names(finding.nodes, 6)}. `}
                 {finding.Group}: <code>{finding.ID}</code>
               </p>
+              <Evidence of={finding.Evidence} isOpen />
               <Consequences findings={finding.consequences} />
             </li>
           );

@@ -1,4 +1,5 @@
 import { BlindSpots } from "../../components/blind-spots";
+import { Evidence } from "../../components/evidence";
 import { Icon } from "../../components/icon";
 import { sentence } from "../../core/format";
 import type { GroupedFinding } from "../../data/findings";
@@ -17,17 +18,31 @@ export function RelatedFindings({ matches }: { matches: (finding: GroupedFinding
   return (
     <>
       {causes.map((cause) => (
-        <div key={cause.key} class="trouble">
-          <Icon kind={cause.Status === "critical" ? "fails" : "warning"} />
-          <div>
-            <p>
-              <b>{sentence(cause.Detail)}</b>
-            </p>
-            {cause.Hint && <RemedyText text={cause.Hint} />}
-            <Consequences findings={cause.consequences.filter(matches)} />
-          </div>
-        </div>
+        <FindingSummary key={cause.key} cause={cause} matches={matches} />
       ))}
     </>
+  );
+}
+
+/** Shows a root cause with its remedy, its evidence, and the consequences that `matches` selects. */
+export function FindingSummary({
+  cause,
+  matches,
+}: {
+  cause: GroupedFinding;
+  matches: (finding: GroupedFinding) => boolean;
+}) {
+  return (
+    <div class="trouble">
+      <Icon kind={cause.Status === "critical" ? "fails" : "warning"} />
+      <div>
+        <p>
+          <b>{sentence(cause.Detail)}</b>
+        </p>
+        {cause.Hint && <RemedyText text={cause.Hint} />}
+        <Evidence of={cause.Evidence} />
+        <Consequences findings={cause.consequences.filter(matches)} />
+      </div>
+    </div>
   );
 }

@@ -1,6 +1,7 @@
-import { EmptyList, LoadedData } from "../../components/loaded-data";
+import { EmptyList, ErrorMessage, LoadedData } from "../../components/loaded-data";
 import { Section } from "../../components/page";
 import { StatusMark } from "../../components/status";
+import { TimeRangeBar } from "../../components/time-range-bar";
 import { names, sentence } from "../../core/format";
 import { url } from "../../core/paths";
 import { useResource } from "../../core/resource";
@@ -66,6 +67,8 @@ export function GatewayDetails({ name, kind }: { name: string; kind: string }) {
               }
             />
           </Section>
+          <TimeRangeBar traffic={traffic} />
+          {traffic.figures.error && <ErrorMessage error={traffic.figures.error} onRetry={traffic.figures.reload} />}
           <Section title="Request path">
             {isApi ? (
               <ApiRoutes gateway={gateway} traffic={traffic} />

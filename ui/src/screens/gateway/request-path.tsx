@@ -1,6 +1,6 @@
 import { CallErrors, StatusCodes } from "../../components/call-columns";
 import { explainCall } from "../../components/why-panel";
-import { clock, count, latency, names, rate } from "../../core/format";
+import { count, latency, names, rate } from "../../core/format";
 import { link } from "../../core/router";
 import { isWildcard, splitKey } from "../../core/service-name";
 import { CLIENTS, NOT_FORWARDED } from "../../data/call-names";
@@ -19,18 +19,18 @@ export const EntryLink = ({ entry: { Kind, Name } }: { entry: EntryReference }) 
 );
 
 /**
- * Shows the path of a request through a gateway (listener, host, route and service), with metrics for the last
- * minute.
+ * Shows the path of a request through a gateway (listener, host, route and service), with metrics for the selected
+ * time range.
  */
 export function RequestPath({
   gateway,
   traffic,
   routesOf,
 }: GatewayProps & { routesOf: (listener: GatewayListener) => ListenerRoute[] }) {
-  const { minute, rows, window } = traffic;
+  const { figures, rows, period } = traffic;
   return (
     <>
-      {minute.data?.Clients && (
+      {figures.data?.Clients && (
         <p class="gateway-total">
           <a href={link`traffic?source=${CLIENTS}&destination=${gateway.Name}`}>Outside clients</a>
           <Figures source={CLIENTS} destination={gateway.Name} traffic={traffic} />
@@ -58,8 +58,7 @@ export function RequestPath({
         </p>
       )}
       <p class="gateway-note">
-        Figures cover {window.at ? `the minute before ${clock(window.at, true)}` : "the last minute"}. They are per
-        service: routes to the same service show the same total.
+        Figures cover the {period}. They are per service: routes to the same service show the same total.
       </p>
     </>
   );
@@ -153,14 +152,14 @@ function Targets({ rule: { redirect, targets }, gateway, traffic }: GatewayProps
 function Figures({
   source,
   destination,
-  traffic: { minute, rows },
+  traffic: { figures, rows },
 }: {
   source: string;
   destination: string;
   traffic: ObservedTraffic;
 }) {
-  if (!minute.data || minute.error) return <span class="soft">{minute.error ? "traffic unknown" : "…"}</span>;
-  const call = allCalls(minute.data).find(
+  if (!figures.data || figures.error) return <span class="soft">{figures.error ? "traffic unknown" : "…"}</span>;
+  const call = allCalls(figures.data).find(
     ({ Source, Destination }) => Source === source && Destination === destination,
   );
   const row = call ? totalRow(call) : rows.find(({ key }) => key === callKey(source, destination));

@@ -1,6 +1,7 @@
 import { useEffect, useRef, useState } from "preact/hooks";
 
 import { allowCall } from "../../components/allow-dialog";
+import { Evidence } from "../../components/evidence";
 import { Icon } from "../../components/icon";
 import { explain, explainCall } from "../../components/why-panel";
 import { names, sentence } from "../../core/format";
@@ -58,6 +59,7 @@ function AttentionEntry({
         </h2>
         <p class="detail">{isGone ? "No longer reported." : sentence(Detail)}</p>
         {Hint && !isGone && !isBrief && <RemedyText text={Hint} />}
+        {!isBrief && <Evidence of={finding.Evidence} />}
         {!isBrief && (call !== undefined || Subject?.Kind === "service") && (
           <p class="buttons">
             {call &&

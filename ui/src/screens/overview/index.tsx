@@ -5,15 +5,19 @@ import { CallTable } from "../../components/call-table";
 import { Icon } from "../../components/icon";
 import { EmptyList, LoadedData, Loading } from "../../components/loaded-data";
 import { Page } from "../../components/page";
-import { clock } from "../../core/format";
+import { TimeRangeBar } from "../../components/time-range-bar";
+import { names } from "../../core/format";
 import { useResource } from "../../core/resource";
 import { link } from "../../core/router";
+import { callRows } from "../../data/calls";
 import type { ServiceSummary } from "../../data/catalog";
-import { ALL_IS_WELL, verdictTitle } from "../../data/findings";
+import { ALL_IS_WELL, unexplainedCalls, verdictTitle, type UnexplainedCalls } from "../../data/findings";
 import { useFindings } from "../../data/use-findings";
-import { useTraffic, type ObservedTraffic } from "../../data/use-traffic";
+import { inRange } from "../../data/use-time-range";
+import { noCallsText, useTraffic, useTrafficReport, type ObservedTraffic } from "../../data/use-traffic";
 import { GraphKey } from "../../graph/graph-key";
 import { TrafficGraph } from "../../graph/traffic-graph";
+import { PastFindings } from "../diagnostics/past-findings";
 import type { ScreenDefinition } from "../screen";
 import { AttentionList } from "./attention-list";
 import { useClusterFacts } from "./cluster-facts";
@@ -32,26 +36,50 @@ function OverviewScreen() {
   });
   const services = summaries.isLoading ? undefined : (summaries.data ?? NO_SERVICES);
   const { rows } = traffic;
-  const title = verdictTitle(report);
+  // The heading and the findings describe the present, whichever time range is selected.
+  const current = useTrafficReport("/v1/internal/ui/traffic?window=1m", ["traffic"]).data;
+  const currentRows = useMemo(() => (current ? callRows(current) : []), [current]);
+  const unexplained = unexplainedCalls(report.data, current);
+  const title = verdictTitle(report, unexplained);
   return (
     <Page title={title} icon={title === ALL_IS_WELL && <Icon kind="healthy" />} facts={useClusterFacts()}>
       <BlindSpots of={report} />
+      {!report.error && <UnexplainedNotice {...unexplained} />}
       <div class="overview">
-        <AttentionList findings={findings} calls={rows} />
+        <AttentionList findings={findings} calls={currentRows} />
+        <TimeRangeBar traffic={traffic} />
+        {traffic.figures.data && <PastFindings at={traffic.pastMillis} />}
         <TrafficMap traffic={traffic} services={services} />
-        {(rows.length > 0 || traffic.window.at !== undefined) && <BusiestCalls traffic={traffic} />}
+        {(rows.length > 0 || (traffic.figures.data && traffic.pastMillis !== undefined)) && (
+          <BusiestCalls traffic={traffic} />
+        )}
       </div>
     </Page>
   );
 }
 
+function UnexplainedNotice({ titles, arePending }: UnexplainedCalls) {
+  if (titles.length === 0) return null;
+  return (
+    <p class="banner blind-spots" role="status">
+      <Icon kind="question" />
+      <span>
+        {arePending
+          ? `The checks are still running, so the list of problems may be incomplete. Requests are failing: ${names(titles)}.`
+          : `No finding explains the failed requests of ${names(titles)}.`}
+      </span>
+    </p>
+  );
+}
+
 function TrafficMap({
-  traffic: { minute, rows, window },
+  traffic,
   services,
 }: {
   traffic: ObservedTraffic;
   services: readonly ServiceSummary[] | undefined;
 }) {
+  const { figures, rows, period, pastMillis } = traffic;
   // Memoize the element so that the graph is rendered only when its data changes.
   const graph = useMemo(
     () => services && <TrafficGraph rows={rows} services={services} fold={FOLD} />,
@@ -60,20 +88,18 @@ function TrafficMap({
   return (
     <section class="map" aria-labelledby="traffic-title">
       <div class="section-head">
-        <h2 id="traffic-title">
-          {window.at ? `Traffic in the minute before ${clock(window.at, true)}` : "Traffic in the last minute"}
-        </h2>
+        <h2 id="traffic-title">Traffic in the {period}</h2>
         <GraphKey />
       </div>
-      <LoadedData of={minute}>
+      <LoadedData of={figures}>
         {() =>
           rows.length > 0 ? (
             (graph ?? <Loading />)
-          ) : window.at ? (
-            <p class="soft">No calls in this minute.</p>
+          ) : pastMillis ? (
+            <p class="soft">{noCallsText(traffic)}</p>
           ) : (
             <EmptyList
-              info={minute.info}
+              info={figures.info}
               title="No calls yet"
               text="Services with connect { sidecar_service {} } in their definition appear here, once they call each other."
               command="weft services register web.hcl"
@@ -95,7 +121,7 @@ function BusiestCalls({ traffic: { rows, series, window, choose } }: { traffic: 
       {table}
       {rows.length > CALLS_MAX && (
         <p>
-          <a href={link`traffic`}>All {rows.length} calls</a>
+          <a href={inRange(link`traffic`)}>All {rows.length} calls</a>
         </p>
       )}
     </div>

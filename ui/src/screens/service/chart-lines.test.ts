@@ -44,3 +44,13 @@ test("4xx and latency lines are omitted for TCP and for older servers", () => {
   });
   assert.equal(serviceLines(report(call({})), "a"), undefined);
 });
+
+test("rates use the step of the report, and steps without data are unknown", () => {
+  const Received = [0, 0, 600, 120].map((Requests) => ({ ...idle, Requests }));
+  const long = { ...report(call({})), StepSeconds: 300, Covered: [false, true, true, true], Received };
+  const rates = (UntilMillis: number, isLive: boolean) =>
+    serviceLines({ ...long, UntilMillis }, "b", isLive)?.rate[0]?.values;
+  assert.deepEqual(rates(1_200_000, false), [null, 0, 2, 0.4]);
+  assert.deepEqual(rates(965_000, true), [null, 0, 2, 2]);
+  assert.deepEqual(rates(920_000, true), [null, 0, 2]);
+});

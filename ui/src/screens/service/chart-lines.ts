@@ -19,9 +19,14 @@ export interface ServiceLines {
  * traffic.
  */
 const REPORT_MILLIS = 5_000;
+/** An unfinished step is shown once it has this length, so that a chart with long steps still shows recent traffic. */
+const UNFINISHED_SECONDS_MIN = 60;
 
-/** Returns the chart lines of a service, or `undefined` if it has received no traffic. */
-export function serviceLines(report: TrafficReport, service: string): ServiceLines | undefined {
+/**
+ * Returns the chart lines of a service, or `undefined` if it has received no traffic. `isLive` is true if the report
+ * ends at the current time.
+ */
+export function serviceLines(report: TrafficReport, service: string, isLive = true): ServiceLines | undefined {
   const calls = allCalls(report).filter(({ Destination }) => Destination === service);
   if (calls.length === 0) return undefined;
   const received =
@@ -31,10 +36,10 @@ export function serviceLines(report: TrafficReport, service: string): ServiceLin
       Failures,
       Refusals,
     }));
-  const steps = received.slice(
-    0,
-    Math.floor((report.UntilMillis - REPORT_MILLIS - report.FromMillis) / (report.StepSeconds * 1_000)),
-  );
+  const { StepSeconds, Covered } = report;
+  const seconds = (report.UntilMillis - (isLive ? REPORT_MILLIS : 0) - report.FromMillis) / 1_000;
+  const showsUnfinished = isLive && seconds % StepSeconds >= UNFINISHED_SECONDS_MIN;
+  const steps = received.slice(0, Math.floor(seconds / StepSeconds) + Number(showsUnfinished));
   const shares = (part: (step: ReceivedStep) => number) =>
     steps.map((step) => (step.Requests > 0 ? 100 * Math.min(1, part(step) / step.Requests) : null));
   const isTcp = calls.every((call) => totalRow(call).isTcp);
@@ -69,7 +74,9 @@ export function serviceLines(report: TrafficReport, service: string): ServiceLin
   const rate: ChartLine = {
     name: isTcp ? "connections" : "requests",
     look: "main",
-    values: steps.map(({ Requests }) => Requests / report.StepSeconds),
+    values: steps.map(({ Requests }, step) =>
+      Covered?.[step] === false ? null : Requests / Math.min(StepSeconds, seconds - step * StepSeconds),
+    ),
   };
   return { isTcp, rate: [rate], errors, latency: hasHttp ? latency : [] };
 }

@@ -1,11 +1,12 @@
 import { allowCall } from "../../components/allow-dialog";
 import { callColumns } from "../../components/call-columns";
 import { DataTable, type TableColumn } from "../../components/data-table";
-import { Threads, TimeMarks } from "../../components/threads";
+import { axisWords, Threads, TimeMarks } from "../../components/threads";
 import { explainCall } from "../../components/why-panel";
 import { link } from "../../core/router";
 import { displayName, isService } from "../../data/call-names";
 import type { CallRow } from "../../data/calls";
+import { inRange } from "../../data/use-time-range";
 import type { ObservedTraffic } from "../../data/use-traffic";
 import { pointedCall } from "../../graph/traffic-graph";
 
@@ -20,7 +21,7 @@ interface ServiceCallsProps {
   otherOf: (row: CallRow) => string;
 }
 
-/** Lists the inbound or outbound calls of a service with their metrics, actions and traffic of the last 15 minutes. */
+/** Lists the inbound or outbound calls of a service with their metrics, actions and timelines. */
 export function ServiceCalls({
   isFirst,
   title,
@@ -28,7 +29,6 @@ export function ServiceCalls({
   traffic: { rows: all, series, window, choose },
   otherOf,
 }: ServiceCallsProps) {
-  const busiest = Math.max(1, ...rows.map((row) => row.perSecond * 15));
   const columns: TableColumn<CallRow>[] = [
     {
       id: "call",
@@ -48,8 +48,8 @@ export function ServiceCalls({
     },
     {
       id: "when",
-      title: isFirst ? <TimeMarks window={window} /> : "Last 15 minutes",
-      cell: (row) => <Threads window={window} series={series.get(row.key) ?? []} busiest={busiest} onChoose={choose} />,
+      title: isFirst ? <TimeMarks window={window} /> : `The ${axisWords(window)}`,
+      cell: (row) => <Threads window={window} series={series.get(row.key) ?? []} onChoose={choose} />,
     },
   ];
   return (
@@ -72,7 +72,11 @@ function OtherService({ name, version }: { name: string; version: string }) {
       {name} {version && <span class="soft">{version}</span>}
     </>
   );
-  return isService(name) ? <a href={link`services/${name}`}>{text}</a> : <span class="soft">{displayName(name)}</span>;
+  return isService(name) ? (
+    <a href={inRange(link`services/${name}`)}>{text}</a>
+  ) : (
+    <span class="soft">{displayName(name)}</span>
+  );
 }
 
 function CallActions({ row }: { row: CallRow }) {

@@ -1,6 +1,6 @@
 import { callColumns, CallName } from "../../components/call-columns";
 import { DataTable, type TableColumn } from "../../components/data-table";
-import { Threads, type TimeWindow } from "../../components/threads";
+import { axisWords, Threads, type TimeWindow } from "../../components/threads";
 import type { CallRow } from "../../data/calls";
 import type { StepCounts } from "../../data/observations";
 import { pointedCall } from "../../graph/traffic-graph";
@@ -16,9 +16,8 @@ interface CallListProps {
   onChoose: (millis: number) => void;
 }
 
-/** Lists calls with their metrics and traffic of the last 15 minutes. Clicking a call opens its panel. */
+/** Lists calls with their metrics and timelines. Clicking a call opens its panel. */
 export function CallList({ rows, series, window, chosen, onChoose }: CallListProps) {
-  const busiest = Math.max(1, ...[...series.values()].map(requestsPerStep));
   const columns: TableColumn<CallRow>[] = [
     {
       id: "call",
@@ -32,15 +31,13 @@ export function CallList({ rows, series, window, chosen, onChoose }: CallListPro
     callColumns.p95,
     {
       id: "when",
-      title: <span class="hidden">Last 15 minutes</span>,
-      cell: (row) => (
-        <Threads window={window} series={series.get(row.key) ?? []} busiest={busiest} onChoose={onChoose} />
-      ),
+      title: <span class="hidden">Timeline</span>,
+      cell: (row) => <Threads window={window} series={series.get(row.key) ?? []} onChoose={onChoose} />,
     },
   ];
   return (
     <DataTable
-      caption="Calls, with the last 15 minutes"
+      caption={`Calls, with the ${axisWords(window)}`}
       sortParameter="calls"
       columns={columns}
       rows={rows}
@@ -49,10 +46,4 @@ export function CallList({ rows, series, window, chosen, onChoose }: CallListPro
       onPoint={(row) => (pointedCall.value = row?.key)}
     />
   );
-}
-
-/** Returns the average number of requests per step, ignoring steps without requests. */
-export function requestsPerStep(series: readonly StepCounts[]): number {
-  const busy = series.map(([requests]) => requests).filter((requests) => requests > 0);
-  return busy.reduce((sum, requests) => sum + requests, 0) / (busy.length || 1);
 }

@@ -1,5 +1,5 @@
 import type { ComponentChildren } from "preact";
-import { useLayoutEffect, useRef, useState } from "preact/hooks";
+import { useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
 
 import { allowCall } from "../../components/allow-dialog";
 import { StatusCodes } from "../../components/call-columns";
@@ -7,22 +7,28 @@ import { ValueList } from "../../components/code";
 import { Dialog } from "../../components/dialog";
 import { LoadedData } from "../../components/loaded-data";
 import { explainCall } from "../../components/why-panel";
-import { bytes, clock, count, latency, names, percent, rate } from "../../core/format";
+import { bytes, clock, count, duration, latency, names, percent, rate, short } from "../../core/format";
 import { url } from "../../core/paths";
 import { useResource } from "../../core/resource";
 import { link, navigate } from "../../core/router";
 import { callTitle, CLIENTS, HIDDEN, isService, NOT_FORWARDED } from "../../data/call-names";
-import { isDenied, isFailing, isMostly4xx, totalRow, type CallRow } from "../../data/calls";
-import { concernsCall } from "../../data/findings";
-import type { TrafficCall } from "../../data/observations";
+import { allCalls, isDenied, isFailing, isMostly4xx, totalRow, type CallRow } from "../../data/calls";
+import { concernsCall, type GroupedFinding } from "../../data/findings";
+import type { ConnectionSignals, TrafficCall } from "../../data/observations";
+import { inRange } from "../../data/use-time-range";
+import { noCallsText, type ObservedTraffic } from "../../data/use-traffic";
+import { PastFindings } from "../diagnostics/past-findings";
 import { RelatedFindings } from "../diagnostics/related-findings";
+import { TrafficCharts } from "../service/service-charts";
 import { callHref } from "./call-address";
+import { CallInstances } from "./call-instances";
 import { LiveRequests } from "./live-requests";
 
 interface CallPanelProps {
+  traffic: ObservedTraffic;
   source: string;
   destination: string;
-  /** Metrics for the selected minute, or `undefined` if there was no traffic. */
+  /** Metrics for the selected period, or `undefined` if there was no traffic. */
   call: TrafficCall | undefined;
   /** One row for each version. */
   rows: readonly CallRow[];
@@ -90,17 +96,26 @@ function useMediaQuery(query: string): boolean {
   return matches;
 }
 
-function CallDetails({ source, destination, call, rows }: CallPanelProps) {
+function CallDetails({ traffic, source, destination, call, rows }: CallPanelProps) {
   const isNamed = isService(source) && isService(destination);
   const [row] = rows;
   // Findings about requests that a gateway did not forward have the gateway as their subject.
   const subject = destination === NOT_FORWARDED ? source : destination;
+  const matches = (finding: GroupedFinding) => concernsCall(finding, source, subject);
+  const { pastMillis } = traffic;
+  const history = traffic.history.data;
+  const ownHistory = useMemo(
+    () => history && { ...history, Clients: [], Calls: allCalls(history).filter(({ Source }) => Source === source) },
+    [history, source],
+  );
   return (
     <div class="call-details">
       {[source, destination].includes(HIDDEN) ? (
         <p class="soft">These are all calls with services that your token may not read.</p>
+      ) : pastMillis === undefined ? (
+        <RelatedFindings matches={matches} />
       ) : (
-        <RelatedFindings matches={(finding) => concernsCall(finding, source, subject)} />
+        <PastFindings at={pastMillis} matches={matches} />
       )}
       {source === CLIENTS && <p class="soft none">All requests and connections that this gateway receives.</p>}
       {destination === NOT_FORWARDED && (
@@ -115,7 +130,7 @@ function CallDetails({ source, destination, call, rows }: CallPanelProps) {
         </p>
       )}
       <p class="buttons">
-        {isNamed && (
+        {isNamed && pastMillis === undefined && (
           <button type="button" class="button" onClick={() => explainCall({ source, destination })}>
             Why?
           </button>
@@ -126,20 +141,25 @@ function CallDetails({ source, destination, call, rows }: CallPanelProps) {
           </button>
         )}
         {[source, destination].filter(isService).map((name, index) => (
-          <a key={index} href={link`services/${name}`}>
+          <a key={index} href={inRange(link`services/${name}`)}>
             {name}
           </a>
         ))}
       </p>
+      <h3>The {traffic.period}</h3>
       {call ? (
         <CallFigures call={call} rows={rows} />
       ) : (
         <p class="soft none">
           {row?.stopped
             ? `No ${row.isTcp ? "new connections" : "requests"} since ${clock(row.stopped.atMillis)}.`
-            : "No calls in this minute."}
+            : noCallsText(traffic)}
         </p>
       )}
+      {call && isService(destination) && source !== CLIENTS && (
+        <CallInstances key={`${source} ${destination}`} source={source} destination={destination} span={traffic.span} />
+      )}
+      <TrafficCharts name={destination} report={ownHistory} window={traffic.window} />
       {isService(destination) && source !== CLIENTS && <CalledRoute service={destination} />}
       {isNamed && (
         <>
@@ -155,6 +175,8 @@ function CallFigures({ call, rows }: { call: TrafficCall; rows: readonly CallRow
   const total = totalRow(call);
   const share = (part: number, colour: string) => (part > 0 ? <b class={colour}>{percent(part)}</b> : undefined);
   const hasLatency = total.p95 > 0 && call.Refusals < call.Requests;
+  const grpcCodes = Object.entries(call.GRPCStatuses ?? {}).sort(([, a], [, b]) => b - a);
+  const { RequestBytes = 0, ResponseBytes = 0 } = call;
   const reasons = Object.entries(call.Reasons).sort(([, a], [, b]) => b - a);
   return (
     <ValueList
@@ -165,12 +187,24 @@ function CallFigures({ call, rows }: { call: TrafficCall; rows: readonly CallRow
         ...(isDenied(total) ? { Denied: share(total.refused, "") } : { Refused: share(total.refused, "bad") }),
         "Failed connections": call.FailedConnections ? `${call.FailedConnections}, before any request` : "",
         "Status codes": Object.keys(total.statuses).length > 0 ? <StatusCodes row={total} /> : "",
+        "gRPC codes":
+          grpcCodes.length > 0
+            ? grpcCodes.map(([code, times]) => (
+                <div key={code}>
+                  {code}: {count(times, "response")}
+                </div>
+              ))
+            : "",
+        Timeouts: call.Timeouts ? <b class="bad">{short(call.Timeouts)}</b> : "",
         Latency: hasLatency
           ? `p50 ${latency(call.P50Millis)}, p95 ${latency(call.P95Millis)}, p99 ${latency(call.P99Millis)}`
           : "",
         Retries: call.Retries > 0 ? call.Retries : "",
         Data: call.BytesPerSecond > 0 ? `${bytes(call.BytesPerSecond)}/s` : "",
-        Versions: rows.length > 1 ? rows.map((row) => <VersionFigures key={row.key} row={row} />) : "",
+        Transferred:
+          RequestBytes + ResponseBytes > 0 ? `${bytes(RequestBytes)} sent, ${bytes(ResponseBytes)} received` : "",
+        ...(call.Connections && connectionValues(call.Connections)),
+        Split: rows.length > 1 ? rows.map((row) => <VersionFigures key={row.key} row={row} />) : "",
         Reasons:
           reasons.length > 0
             ? reasons.map(([reason, times]) => (
@@ -187,6 +221,20 @@ function CallFigures({ call, rows }: { call: TrafficCall; rows: readonly CallRow
       }}
     />
   );
+}
+
+function connectionValues(signals: ConnectionSignals): Record<string, ComponentChildren> {
+  const { Closed, ClosedBySource, ClosedByDestination, MeanLifetimeMillis: lifetime, Responses, Stalled } = signals;
+  return {
+    "Closed connections":
+      Closed > 0
+        ? `${short(Closed)}: ${short(ClosedBySource)} by the source, ${short(ClosedByDestination)} by the destination`
+        : "",
+    "Mean lifetime": Closed > 0 ? (lifetime < 1_000 ? latency : duration)(lifetime) : "",
+    "Time to first byte":
+      Responses > 0 ? `p50 ${latency(signals.FirstByteP50Millis)}, p95 ${latency(signals.FirstByteP95Millis)}` : "",
+    "Stalled connections": Stalled > 0 ? `${rate(Stalled)} on average waited over 1 s for a response` : "",
+  };
 }
 
 function VersionFigures({ row }: { row: CallRow }) {
@@ -220,7 +268,7 @@ function CalledRoute({ service }: { service: string }) {
   return (
     <>
       <h3>
-        <a href={link`services/${service}/routing`}>Route</a>
+        <a href={link`services/${service}/routing`}>Current route</a>
       </h3>
       <LoadedData of={chain}>
         {({ Routes, Problems }) => (

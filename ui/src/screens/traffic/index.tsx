@@ -2,18 +2,21 @@ import { useMemo } from "preact/hooks";
 
 import { FilterBar } from "../../components/field";
 import { EmptyList, LoadedData, Loading } from "../../components/loaded-data";
-import type { TimeWindow } from "../../components/threads";
 import { Page } from "../../components/page";
-import { clock, count, rate } from "../../core/format";
+import { TimeRangeBar } from "../../components/time-range-bar";
+import { count, rate } from "../../core/format";
 import { useResource } from "../../core/resource";
 import { useParameter } from "../../core/router";
 import { settings } from "../../core/settings";
 import { CLIENTS, isService } from "../../data/call-names";
 import { allCalls, type CallRow } from "../../data/calls";
 import type { ServiceSummary } from "../../data/catalog";
-import { useTraffic } from "../../data/use-traffic";
+import { DEFAULT_GROUPING, GROUPINGS, needsInstances, type Grouping } from "../../data/grouping";
+import { noCallsText, useTraffic, type ObservedTraffic } from "../../data/use-traffic";
 import { GraphKey } from "../../graph/graph-key";
+import { DETAILED_MAX } from "../../graph/model";
 import { TrafficGraph } from "../../graph/traffic-graph";
+import { PastFindings } from "../diagnostics/past-findings";
 import type { ScreenDefinition } from "../screen";
 import { callHref } from "./call-address";
 import { CallList } from "./call-list";
@@ -33,16 +36,11 @@ const STATUSES = ["refused", "failing", "4xx", "stopped", "idle", "denied", "hea
 const servicesOf = (rows: readonly CallRow[]) =>
   new Set(rows.flatMap((row) => [row.source, row.destination]).filter(isService)).size;
 
-/** Extends the window to a whole number of steps, so that the unfinished last step has the same width as the others. */
-function inWholeSteps(window: TimeWindow, stepMillis: number): TimeWindow {
-  const steps = Math.ceil((window.untilMillis - window.fromMillis) / stepMillis);
-  return { ...window, untilMillis: window.fromMillis + steps * stepMillis };
-}
-
 function TrafficScreen() {
-  const traffic = useTraffic();
-  const { minute, series, choose } = traffic;
-  const window = useMemo(() => inWholeSteps(traffic.window, traffic.stepMillis), [traffic.window]);
+  const [by, setBy] = useParameter("by", DEFAULT_GROUPING);
+  const grouping = GROUPINGS.find((name) => name === by) ?? DEFAULT_GROUPING;
+  const traffic = useTraffic("", grouping);
+  const { figures, series, window, choose } = traffic;
   const { rows, shown, isOwn, report } = useShownCalls(traffic);
   const [source] = useParameter("source");
   const [destination] = useParameter("destination");
@@ -64,15 +62,34 @@ function TrafficScreen() {
           No server answers. These are the calls of this agent, {settings.node}, alone.
         </p>
       )}
-      <LoadedData of={isOwn ? { ...minute, data: report, error: undefined, staleSince: 0 } : minute}>
+      <TimeRangeBar traffic={traffic}>
+        <label>
+          Group by
+          <select class="toggle" value={grouping} onInput={(event) => setBy(event.currentTarget.value)}>
+            {GROUPINGS.map((name) => (
+              <option key={name} selected={name === grouping}>
+                {name}
+              </option>
+            ))}
+          </select>
+        </label>
+      </TimeRangeBar>
+      <LoadedData of={isOwn ? { ...figures, data: report, error: undefined, staleSince: 0 } : figures}>
         {() => (
           <div class={hasCall ? "traffic with-call" : "traffic"}>
-            {rows.length === 0 && series.size === 0 ? (
-              <EmptyList {...NO_CALLS} info={minute.info} />
+            {rows.length === 0 && series.size === 0 && traffic.pastMillis === undefined ? (
+              <EmptyList {...NO_CALLS} info={figures.info} />
             ) : (
               <div class="traffic-main calls">
+                {!hasCall && <PastFindings at={traffic.pastMillis} />}
                 <FilterBar label="Filter by service" statuses={statuses} />
-                <GraphSection rows={shown} window={window} chosen={hasCall ? `${source} ${destination}` : ""} />
+                {rows.length === 0 && <p class="soft">{noCallsText(traffic)}</p>}
+                <GraphSection
+                  rows={shown}
+                  traffic={traffic}
+                  grouping={grouping}
+                  chosen={hasCall ? `${source} ${destination}` : ""}
+                />
                 {!isOwn && (
                   <TimeAxis
                     rows={shown}
@@ -93,6 +110,7 @@ function TrafficScreen() {
             )}
             {hasCall && (
               <CallPanel
+                traffic={traffic}
                 source={source}
                 destination={destination}
                 call={allCalls(report).find((call) => call.Source === source && call.Destination === destination)}
@@ -108,11 +126,13 @@ function TrafficScreen() {
 
 function GraphSection({
   rows,
-  window: { at, fromMillis },
+  traffic,
+  grouping,
   chosen,
 }: {
   rows: readonly CallRow[];
-  window: TimeWindow;
+  traffic: ObservedTraffic;
+  grouping: Grouping;
   chosen: string;
 }) {
   const services = useResource<ServiceSummary[]>("/v1/internal/ui/services", ["services", "checks"], {
@@ -125,7 +145,7 @@ function GraphSection({
   return (
     <section class="traffic-graph" aria-labelledby="graph-title">
       <div class="section-head">
-        <h2 id="graph-title">{at ? `The minute before ${clock(at, true)}` : "The last minute"}</h2>
+        <h2 id="graph-title">The {traffic.period}</h2>
         {groups.length > 0 && (
           <span>
             Opened:{" "}
@@ -144,13 +164,8 @@ function GraphSection({
         )}
         <GraphKey />
       </div>
-      {rows.length === 0 && (
-        <p class="soft">
-          {at && at < fromMillis
-            ? "Calls are kept for 15 minutes. Select a later time."
-            : "No matching calls in this minute."}
-        </p>
-      )}
+      {rows.length === 0 && traffic.rows.length > 0 && <p class="soft">No call matches the filter.</p>}
+      {rows.length > 0 && needsInstances(grouping) && <p class="soft">{groupingNote(traffic, rows, grouping)}</p>}
       {isLoading && !data ? (
         <Loading />
       ) : (
@@ -165,6 +180,15 @@ function GraphSection({
       )}
     </section>
   );
+}
+
+/** Explains how calls are split by version or instance, or why they are not. */
+function groupingNote({ figures }: ObservedTraffic, rows: readonly CallRow[], grouping: Grouping): string {
+  if (!figures.isLoading && !figures.data?.Calls.some(({ Instances }) => Instances))
+    return "The servers report no figures for instances. They may run an older version.";
+  return servicesOf(rows) > DETAILED_MAX
+    ? `The table is split by ${grouping}. To split the graph too, filter it to ${DETAILED_MAX} services or fewer.`
+    : `Calls are split by the ${grouping} that received them.`;
 }
 
 export const trafficScreens: ScreenDefinition[] = [{ path: "traffic", component: TrafficScreen }];

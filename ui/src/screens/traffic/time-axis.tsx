@@ -1,10 +1,8 @@
 import { useMemo } from "preact/hooks";
 
-import { MomentSlider, Threads, TimeMarks, type TimeWindow } from "../../components/threads";
-import { clock } from "../../core/format";
+import { MomentSlider, SelectionNote, Threads, TimeMarks, type TimeWindow } from "../../components/threads";
 import { sumOfSeries, type CallRow } from "../../data/calls";
 import type { StepCounts } from "../../data/observations";
-import { requestsPerStep } from "./call-list";
 
 interface TimeAxisProps {
   rows: readonly CallRow[];
@@ -16,46 +14,22 @@ interface TimeAxisProps {
 }
 
 /**
- * Shows the combined traffic of the visible calls over the last 15 minutes, with changes as vertical lines. The
+ * Shows the combined traffic of the visible calls over the time range, with changes as vertical lines. The
  * axis is sticky, so the graph stays visible while the user selects a time.
  */
 export function TimeAxis({ rows, isFiltered, series, window, onChoose }: TimeAxisProps) {
-  const sum = useMemo(() => sumOfSteps(rows.map((row) => series.get(row.key) ?? [])), [rows, series]);
+  const sum = useMemo(() => sumOfSeries(rows.map((row) => series.get(row.key) ?? [])), [rows, series]);
   return (
     <section class="time-axis" aria-label="Moment">
       <div class="when">
         <b>{isFiltered ? "Filtered calls" : "All calls"}</b>
-        {window.at === undefined ? (
-          <span class="soft">Select a time to see earlier traffic</span>
-        ) : (
-          <span>
-            Traffic at {clock(window.at, true)}{" "}
-            <button type="button" class="plain" onClick={() => onChoose(undefined)}>
-              Back to now
-            </button>
-          </span>
-        )}
+        <SelectionNote window={window} onChoose={onChoose} />
       </div>
       <div class="steps-of-all">
         <TimeMarks window={window} />
-        <Threads window={window} series={sum} busiest={requestsPerStep(sum)} onChoose={onChoose} />
+        <Threads window={window} series={sum} onChoose={onChoose} />
         <MomentSlider window={window} onChoose={onChoose} />
       </div>
     </section>
   );
-}
-
-/**
- * Failures and refusals below this share of the requests are not marked, because a sum of many calls always
- * contains some.
- */
-const NORMAL_SHARE = 0.05;
-
-function sumOfSteps(all: readonly (readonly StepCounts[])[]): StepCounts[] {
-  const worth = (count: number, requests: number) => (count >= requests * NORMAL_SHARE ? count : 0);
-  return sumOfSeries(all).map(([requests, failures, refusals]) => [
-    requests,
-    worth(failures, requests),
-    worth(refusals, requests),
-  ]);
 }

@@ -6,6 +6,7 @@ import { useParameter } from "../../core/router";
 import { callTitle } from "../../data/call-names";
 import { callRows, isDenied, isFailing, isMostly4xx, isRefused, stoppedWord, type CallRow } from "../../data/calls";
 import type { TrafficReport } from "../../data/observations";
+import { DEFAULT_RANGE } from "../../data/time-range";
 import type { ObservedTraffic } from "../../data/use-traffic";
 import { reportOfAgent, type AgentEdges } from "./agent-edges";
 
@@ -33,8 +34,9 @@ export function statusOf(row: CallRow): string {
 }
 
 /** Returns the calls to show: the cluster's calls, or the local agent's calls while no server is reachable. */
-export function useShownCalls({ minute, rows: observed }: ObservedTraffic): ShownCalls {
-  const isCutOff = minute.error?.kind === "unavailable";
+export function useShownCalls({ figures, rows: observed, range, pastMillis }: ObservedTraffic): ShownCalls {
+  // The agent's own figures cover only the last minute, so they cannot replace another range.
+  const isCutOff = figures.error?.kind === "unavailable" && range.name === DEFAULT_RANGE && pastMillis === undefined;
   const own = useResource<AgentEdges>(isCutOff ? "/v1/agent/connect/edges" : undefined, ["traffic"]).data;
   const ownReport = useMemo(() => (isCutOff && own ? reportOfAgent(own, Date.now()) : undefined), [isCutOff, own]);
   const rows = useMemo(() => (ownReport ? callRows(ownReport) : observed), [ownReport, observed]);
@@ -43,5 +45,5 @@ export function useShownCalls({ minute, rows: observed }: ObservedTraffic): Show
   const [status] = useParameter("status");
   // Keep the array identity stable to avoid unnecessary renders.
   const shown = useMemo(() => filtered, [rows, filter, status]);
-  return { rows, shown, isOwn: ownReport !== undefined, report: ownReport ?? minute.data };
+  return { rows, shown, isOwn: ownReport !== undefined, report: ownReport ?? figures.data };
 }
