@@ -134,7 +134,7 @@ export function useTraffic(service = "", grouping: Grouping = DEFAULT_GROUPING):
     rows,
     series,
     window,
-    markedSinceMillis: (isTruncated && changes.Changes.at(-1)?.AtMillis) || 0,
+    markedSinceMillis: isTruncated ? (changes.Changes.at(-1)?.AtMillis ?? 0) : 0,
     choose: (millis) => setParameter("at", millis === undefined ? "" : String(Math.round(millis))),
   };
 }

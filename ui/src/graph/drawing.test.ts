@@ -77,3 +77,10 @@ test("stopped calls, explicit denies and 4xx are not labelled as failures", () =
     ],
   );
 });
+
+test("box combines the instances that exceed its rows", () => {
+  const rows = Array.from({ length: 30 }, (_, index) => call("a", "b", { subset: `b-${index}` }));
+  const { boxes, bundles } = graphModel(rows, []);
+  assert.deepEqual([boxes[1]?.versions.length, boxes[1]?.versions.at(-1)?.name], [9, "others"]);
+  assert.equal(bundles.at(-1)?.perSecond, 22);
+});
