@@ -31,7 +31,7 @@ export interface CallRow {
   /** Whether the call is refused because no intention names the caller. */
   isAllowable?: boolean;
   /**
-   * Set if the call had requests earlier but has none in the selected period. Holds the time of the last requests and their
+   * Set if the call had requests earlier but has none in this period. Holds the time of the last requests and their
    * mean rate.
    */
   stopped?: { atMillis: number; perSecond: number };
@@ -110,8 +110,6 @@ function stoppedRows(report: TrafficReport, history: TrafficReport): CallRow[] {
   const running = new Set(allCalls(report).map((call) => callKey(call.Source, call.Destination)));
   const stepMillis = history.StepSeconds * 1_000;
   const earlierSteps = Math.max(0, Math.floor((report.FromMillis - history.FromMillis) / stepMillis));
-  // The two reports can cover the same range and differ only because they were read at different times.
-  if (earlierSteps === 0) return [];
   return allCalls(history).flatMap((call) => {
     const row = emptyRow(call.Source, call.Destination);
     const reachedNoService = call.Destination === NOT_FORWARDED || hasOnlyFailedConnections(call);
@@ -120,7 +118,7 @@ function stoppedRows(report: TrafficReport, history: TrafficReport): CallRow[] {
       .map(([requests]) => requests > 0)
       .lastIndexOf(true);
     const stopped = { atMillis: history.FromMillis + (last + 1) * stepMillis, perSecond: call.PerSecond };
-    // Omit calls that started after the selected period. Keep long-lived connections, which have bytes but no requests in
+    // Omit calls that started after this period. Keep long-lived connections, which have bytes but no requests in
     // the history.
     return last < 0 && call.Requests > 0 ? [] : [{ ...row, isTcp: totalRow(call).isTcp, stopped }];
   });
