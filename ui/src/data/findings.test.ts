@@ -72,7 +72,7 @@ test("findings are not presented as complete while a call fails without a findin
 });
 
 test("past anomalies are nested under their cause", () => {
-  const anomaly = { ID: "calls.failing", Detail: "", Hint: "", Evidence: null };
+  const anomaly = { ID: "calls.failing", Detail: "", Evidence: null };
   const [cause, ...others] = anomalyFindings([
     { ...anomaly, Source: "", Destination: "db", Outage: true, CausedBy: null },
     { ...anomaly, Source: "web", Destination: "api", Outage: false, CausedBy: 0 },

@@ -56,6 +56,8 @@ export function anomalyFindings(anomalies: readonly TrafficAnomaly[]): GroupedFi
     anomalies.map(({ Source, Destination, Outage, ...anomaly }) => ({
       ...anomaly,
       Node: "",
+      // A remedy for a past state, such as putting an instance into maintenance, could do harm now.
+      Hint: "",
       Group: "Calls",
       Status: Outage ? "critical" : "warning",
       Subject: { Kind: Source === "" ? "service" : "call", Name: Destination, Source },

@@ -245,7 +245,6 @@ export interface TrafficAnomaly {
   Destination: string;
   Outage: boolean;
   Detail: string;
-  Hint: string;
   /** Index of the root cause in `Anomalies`, or `null` if this anomaly is a root cause. */
   CausedBy: number | null;
   Evidence: FindingEvidence | null;

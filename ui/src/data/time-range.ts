@@ -7,7 +7,7 @@ import { clock, count, moment } from "../core/format";
 export const MINUTE_MILLIS = 60_000;
 export const DEFAULT_RANGE = "1m";
 /** Agents send this much history to the servers. Earlier data is fetched from each agent on demand. */
-const LIVE_MILLIS = 15 * MINUTE_MILLIS;
+export const LIVE_MILLIS = 15 * MINUTE_MILLIS;
 const UNIT_MILLIS: Readonly<Record<string, number>> = { m: MINUTE_MILLIS, h: 60 * MINUTE_MILLIS };
 /** Shortest interval between two reads of a long range, because each read queries all agents. */
 const SLOW_REFRESH_MILLIS = 30_000;

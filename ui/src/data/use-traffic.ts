@@ -10,7 +10,15 @@ import { isMarked, wordedChanges } from "./changes";
 import { DEFAULT_GROUPING, groupedReport, needsInstances, type Grouping } from "./grouping";
 import type { ChangeReport, RefusalReport, StepCounts, TrafficReport } from "./observations";
 import { DENY, withWildcardDenials } from "./refusal-reasons";
-import { figuresSpan, MINUTE_MILLIS, periodWords, refreshMillis, type TimeRange, type TrafficSpan } from "./time-range";
+import {
+  figuresSpan,
+  LIVE_MILLIS,
+  MINUTE_MILLIS,
+  periodWords,
+  refreshMillis,
+  type TimeRange,
+  type TrafficSpan,
+} from "./time-range";
 import { useTimeRange } from "./use-time-range";
 
 export interface ObservedTraffic {
@@ -88,7 +96,7 @@ export function useTraffic(service = "", grouping: Grouping = DEFAULT_GROUPING):
   const stepMillis = (history.data?.StepSeconds ?? LIVE_STEP_SECONDS) * 1_000;
   const span = figuresSpan(range, stepMillis);
   const figures = useTrafficReport(...trafficRequest(span, service, hasInstances));
-  const isSlow = axisMillis > 15 * MINUTE_MILLIS;
+  const isSlow = axisMillis > LIVE_MILLIS;
   const limit = isSlow || until ? CHANGES_MAX : CHANGES_FEW;
   const changes = useResource<ChangeReport>(
     `/v1/internal/ui/changes?limit=${limit}`,
@@ -139,7 +147,9 @@ export function useTraffic(service = "", grouping: Grouping = DEFAULT_GROUPING):
   };
 }
 
-const hasData = ({ Covered, Calls }: TrafficReport) => Calls.length > 0 || (Covered?.includes(true) ?? true);
+/** Older servers do not say which steps have data, and answer with an empty report for times that they have dropped. */
+const hasData = ({ Covered, Calls, UntilMillis }: TrafficReport) =>
+  Calls.length > 0 || (Covered?.includes(true) ?? UntilMillis > Date.now() - LIVE_MILLIS);
 
 /** Explains why a period has no calls. A period without data must not look like a period without traffic. */
 export function noCallsText({ figures: { data }, period }: ObservedTraffic): string {

@@ -7,7 +7,7 @@ import { link, navigate } from "../core/router";
 import { isService } from "../data/call-names";
 import type { ServiceSummary } from "../data/catalog";
 import type { CallRow } from "../data/calls";
-import { inRange } from "../data/use-time-range";
+import { inRange, useTimeRange } from "../data/use-time-range";
 import { drawGraph, newMemory, type DrawnBox, type DrawnBundle, type GraphDrawing } from "./drawing";
 import type { FoldOptions } from "./fold";
 import { BoxContent, BundleThreads } from "./graph-parts";
@@ -65,13 +65,17 @@ export function TrafficGraph({
   const frame = useRef<HTMLDivElement>(null);
   const width = useWidth(frame);
   const [pointedBox, setPointedBox] = useState<string>();
+  const { until, at } = useTimeRange();
+  const isPast = (until ?? at) !== undefined;
   const drawing = useMemo(() => {
     if (width === 0) return undefined;
-    const model = graphModel(rows, services, fold);
+    // The catalog has only the current instances and their health, so a past graph omits them.
+    const known = isPast ? services.map((service) => ({ ...service, InstanceCount: 0 })) : services;
+    const model = graphModel(rows, known, fold);
     // Discard the previous layout if most boxes are new, for example on a different page.
     if (model.boxes.filter((box) => memory.centres.has(box.id)).length < model.boxes.length / 2) memory = newMemory();
     return drawGraph(model, width - 2, memory);
-  }, [rows, services, fold, width]);
+  }, [rows, services, fold, width, isPast]);
 
   // Memoize the contents, so that hovering re-renders only their wrapper elements.
   const content = useMemo(

@@ -10,7 +10,7 @@ import { explainCall } from "../../components/why-panel";
 import { bytes, clock, count, duration, latency, names, percent, rate, short } from "../../core/format";
 import { url } from "../../core/paths";
 import { useResource } from "../../core/resource";
-import { link, navigate } from "../../core/router";
+import { link, navigate, useParameter } from "../../core/router";
 import { callTitle, CLIENTS, HIDDEN, isService, NOT_FORWARDED } from "../../data/call-names";
 import { allCalls, isDenied, isFailing, isMostly4xx, totalRow, type CallRow } from "../../data/calls";
 import { concernsCall, type GroupedFinding } from "../../data/findings";
@@ -172,6 +172,7 @@ function CallDetails({ traffic, source, destination, call, rows }: CallPanelProp
 }
 
 function CallFigures({ call, rows }: { call: TrafficCall; rows: readonly CallRow[] }) {
+  const [by] = useParameter("by");
   const total = totalRow(call);
   const share = (part: number, colour: string) => (part > 0 ? <b class={colour}>{percent(part)}</b> : undefined);
   const hasLatency = total.p95 > 0 && call.Refusals < call.Requests;
@@ -204,7 +205,9 @@ function CallFigures({ call, rows }: { call: TrafficCall; rows: readonly CallRow
         Transferred:
           RequestBytes + ResponseBytes > 0 ? `${bytes(RequestBytes)} sent, ${bytes(ResponseBytes)} received` : "",
         ...(call.Connections && connectionValues(call.Connections)),
-        Split: rows.length > 1 ? rows.map((row) => <VersionFigures key={row.key} row={row} />) : "",
+        // The table of instances has the same figures as a split by instance.
+        Versions:
+          rows.length > 1 && by !== "instance" ? rows.map((row) => <VersionFigures key={row.key} row={row} />) : "",
         Reasons:
           reasons.length > 0
             ? reasons.map(([reason, times]) => (

@@ -18,7 +18,7 @@ interface TimeAxisProps {
  * axis is sticky, so the graph stays visible while the user selects a time.
  */
 export function TimeAxis({ rows, isFiltered, series, window, onChoose }: TimeAxisProps) {
-  const sum = useMemo(() => sumOfSeries(rows.map((row) => series.get(row.key) ?? [])), [rows, series]);
+  const sum = useMemo(() => sumOfSteps(rows.map((row) => series.get(row.key) ?? [])), [rows, series]);
   return (
     <section class="time-axis" aria-label="Moment">
       <div class="when">
@@ -32,4 +32,19 @@ export function TimeAxis({ rows, isFiltered, series, window, onChoose }: TimeAxi
       </div>
     </section>
   );
+}
+
+/**
+ * Failures and refusals below this share of the requests are not marked, because a sum of many calls always
+ * contains some.
+ */
+const NORMAL_SHARE = 0.05;
+
+function sumOfSteps(all: readonly (readonly StepCounts[])[]): StepCounts[] {
+  const worth = (count: number, requests: number) => (count >= requests * NORMAL_SHARE ? count : 0);
+  return sumOfSeries(all).map(([requests, failures, refusals]) => [
+    requests,
+    worth(failures, requests),
+    worth(refusals, requests),
+  ]);
 }
