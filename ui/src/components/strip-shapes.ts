@@ -5,6 +5,8 @@ import type { StepCounts } from "../data/observations";
 const ERROR_HEIGHT_MIN = 0.16;
 /** Failures and refusals below this share of a step's requests are normal, and are not drawn. */
 const ERROR_SHARE_MIN = 0.01;
+/** Time after which the rate of an unfinished step can set the scale. */
+const SCALED_SECONDS_MIN = 10;
 
 export interface StripShapes {
   /** The highest rate in requests per second, which has the full height. */
@@ -22,7 +24,11 @@ export function stripShapes(series: readonly StepCounts[], stepSeconds: number, 
   const last = series.length - 1;
   const rates = totals.map((total, step) => total / (step === last ? Math.max(1, lastSeconds) : stepSeconds));
   // A few requests in a step that has just begun must not set the scale.
-  const peak = Math.max(0, ...totals) / stepSeconds;
+  const peak = Math.max(
+    0,
+    ...totals.map((total) => total / stepSeconds),
+    lastSeconds < SCALED_SECONDS_MIN ? 0 : (rates[last] ?? 0),
+  );
   const paths = { served: "", failed: "", refused: "", denied: "" };
   series.forEach(([, failures, refusals, denials = 0], step) => {
     const total = totals[step] ?? 0;

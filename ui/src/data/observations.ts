@@ -253,8 +253,8 @@ export interface TrafficAnomaly {
 /** `GET /v1/internal/ui/anomalies?at=MILLIS` */
 export interface AnomalyReport extends ReportCoverage {
   Anomalies: readonly TrafficAnomaly[];
-  /** Calls with too few requests for a comparison. */
-  NotEnoughData: readonly { Source: string; Destination: string }[];
+  /** Calls with too few requests for a comparison. Older servers omit this field, and ignore `at`. */
+  NotEnoughData?: readonly { Source: string; Destination: string }[];
 }
 
 /** `GET /v1/internal/ui/diagnostics` */

@@ -37,6 +37,9 @@ function FindingsAt({ at, matches = () => true }: PastFindingsProps & { at: numb
       <h2>Findings around {exactTime(settled)}</h2>
       <LoadedData of={report}>
         {({ Anomalies, NotEnoughData }) => {
+          // Older servers answer with the current anomalies, which must not be shown as those of a past time.
+          if (!NotEnoughData)
+            return <p class="soft">The servers run an older version, which keeps no past findings.</p>;
           const causes = anomalyFindings(Anomalies).filter((cause) => [cause, ...cause.consequences].some(matches));
           const unjudged = NotEnoughData.map(({ Source, Destination }) => callTitle(Source, Destination));
           return (
