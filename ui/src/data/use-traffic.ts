@@ -127,15 +127,10 @@ export function useTraffic(service = "", grouping: Grouping = DEFAULT_GROUPING):
     return { fromMillis, untilMillis, stepMillis, isLive: !until, covered: history.data?.Covered, marks, at };
   }, [history.data, changes, axisMillis, until, at, service]);
   const isTruncated = changes && (changes.Changes.length >= limit || changes.KnownAfter > 0);
-  // Describe the report rather than the request, because servers keep older data only in longer steps.
-  const shown = figures.data && {
-    millis: figures.data.Steps * figures.data.StepSeconds * 1_000,
-    until: span.until && figures.data.UntilMillis,
-  };
   return {
     range,
     span,
-    period: periodWords(shown ?? span),
+    period: periodWords(figures.data ? reportedSpan(figures.data, span) : span),
     pastMillis: span.until,
     figures,
     history,
@@ -145,6 +140,12 @@ export function useTraffic(service = "", grouping: Grouping = DEFAULT_GROUPING):
     markedSinceMillis: isTruncated ? (changes.Changes.at(-1)?.AtMillis ?? 0) : 0,
     choose: (millis) => setParameter("at", millis === undefined ? "" : String(Math.round(millis))),
   };
+}
+
+/** Returns the span that a report covers. It can exceed the requested span, because servers return whole steps. */
+function reportedSpan({ FromMillis, Steps, StepSeconds }: TrafficReport, { until }: TrafficSpan): TrafficSpan {
+  const millis = Steps * StepSeconds * 1_000;
+  return { millis, until: until && FromMillis + millis };
 }
 
 /** Older servers do not say which steps have data, and answer with an empty report for times that they have dropped. */
