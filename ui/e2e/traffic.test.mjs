@@ -26,6 +26,7 @@ test("selecting an earlier time shows the graph for that time", () =>
     await page.getByRole("heading", { name: /^The minute before/ }).waitFor();
     assert.match(page.url(), /\?at=\d+$/);
     await page.locator("[data-box=cart]").waitFor({ state: "detached" });
+    await page.getByText(/^There is no data for the minute before/).waitFor();
     await page.getByRole("button", { name: "Back to now" }).click();
     await page.locator("[data-box=cart]").waitFor();
   }));

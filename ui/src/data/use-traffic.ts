@@ -46,6 +46,7 @@ export interface ObservedTraffic {
 const LIVE_STEP_SECONDS = 15;
 /** The API's default and maximum number of changes per request. */
 const [CHANGES_FEW, CHANGES_MAX] = [100, 500];
+const NO_DATA: TrafficReport = { FromMillis: 0, UntilMillis: 0, StepSeconds: LIVE_STEP_SECONDS, Steps: 0, Calls: [] };
 
 /** Returns the arguments of `useResource` for a traffic report. A span with a fixed end is read only once. */
 export function trafficRequest(
@@ -95,7 +96,11 @@ export function useTraffic(service = "", grouping: Grouping = DEFAULT_GROUPING):
   const history = useTrafficReport(...trafficRequest({ millis: axisMillis, until }, service, hasInstances));
   const stepMillis = (history.data?.StepSeconds ?? LIVE_STEP_SECONDS) * 1_000;
   const span = figuresSpan(range, stepMillis);
-  const figures = useTrafficReport(...trafficRequest(span, service, hasInstances));
+  const requested = useTrafficReport(...trafficRequest(span, service, hasInstances));
+  // The start of a valid axis can precede the history. An error for such a moment would replace the slider while
+  // the user drags it, so the moment is shown as having no data.
+  const isBeforeHistory = requested.error?.reason === "history.out_of_range" && at !== undefined && !history.error;
+  const figures = isBeforeHistory ? { ...requested, data: NO_DATA, error: undefined, staleSince: 0 } : requested;
   const isSlow = axisMillis > LIVE_MILLIS;
   const limit = isSlow || until ? CHANGES_MAX : CHANGES_FEW;
   const changes = useResource<ChangeReport>(
@@ -130,7 +135,7 @@ export function useTraffic(service = "", grouping: Grouping = DEFAULT_GROUPING):
   return {
     range,
     span,
-    period: periodWords(figures.data ? reportedSpan(figures.data, span) : span),
+    period: periodWords(requested.data ? reportedSpan(requested.data, span) : span),
     pastMillis: span.until,
     figures,
     history,
