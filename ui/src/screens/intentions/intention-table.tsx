@@ -60,7 +60,7 @@ export function IntentionTable({ rows, calls, isAllowedByDefault, isAudited }: I
     {
       id: "SourceName",
       title: "The first match decides",
-      width: "48%",
+      width: "40%",
       compare: by((a, b) => nameOf(a).localeCompare(nameOf(b))),
       cell: ({ rule, calls }) =>
         rule ? <IntentionName rule={rule} calls={calls} /> : <>All other calls {callNames(calls)}</>,
@@ -75,6 +75,15 @@ export function IntentionTable({ rows, calls, isAllowedByDefault, isAudited }: I
           {isAudited && action !== "allow" && <span class="odd"> only recorded</span>}
         </span>
       ),
+    },
+    {
+      id: "Precedence",
+      title: <span title="Exact names rank above wildcards. The highest matching intention decides.">Precedence</span>,
+      isNumber: true,
+      from: "wide",
+      width: "104px",
+      compare: by((a, b) => (a.rule?.Precedence ?? 0) - (b.rule?.Precedence ?? 0)),
+      cell: ({ rule }) => rule?.Precedence,
     },
     {
       id: "rate",
@@ -126,9 +135,6 @@ function IntentionName({
 }) {
   return (
     <a href={link`intentions/${intentionId({ source: SourceName, destination: DestinationName, peer: SourcePeer })}`}>
-      <span class="soft" title="Precedence">
-        {Precedence}
-      </span>{" "}
       {SourceName}
       {SourcePeer && <span class="soft"> of {SourcePeer}</span>} → {DestinationName}{" "}
       {Precedence < 9 && callNames(calls)}
