@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import test, { type TestContext } from "node:test";
 
-import { readPages } from "./api";
+import { read, readPages, withReadsPaused } from "./api";
 
 /** Serves a list of `length` numbers, and returns the queries of the requests. */
 function serveList(context: TestContext, length: number, isPaged: boolean): string[] {
@@ -30,4 +30,19 @@ test("a server that ignores paging returns the whole list", async (context) => {
   const result = await readPages<number>("/v1/kv/", 2);
   assert.ok(result.ok);
   assert.deepEqual([queries.length, result.data.length, result.info.nextToken], [1, 5, ""]);
+});
+
+test("a pause interrupts the running reads, and sends them again afterwards", async (context) => {
+  const events: string[] = [];
+  context.mock.method(globalThis, "fetch", (target: string, { signal }: RequestInit) => {
+    if (events.push(target) > 1) return Promise.resolve(Response.json(target));
+    return new Promise((_, reject) => signal?.addEventListener("abort", () => reject(new Error("aborted"))));
+  });
+  const slow = read<string>("/v1/slow");
+  await withReadsPaused(async () => {
+    await read("/v1/acl/token/self", { token: "secret" });
+    events.push("signed in");
+  });
+  assert.ok((await slow).ok);
+  assert.deepEqual(events, ["/v1/slow", "/v1/acl/token/self", "signed in", "/v1/slow"]);
 });

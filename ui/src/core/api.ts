@@ -55,8 +55,35 @@ const READ_MILLIS = 30_000;
 const WRITE_MILLIS = 60_000;
 
 /** Sends a GET request, as in `await read<CatalogNode[]>("/v1/catalog/nodes")`. */
-export function read<T>(path: string, options: RequestOptions = {}): Promise<ApiResult<T>> {
-  return request("GET", path, { timeoutMillis: READ_MILLIS, ...options });
+export async function read<T>(path: string, options: RequestOptions = {}): Promise<ApiResult<T>> {
+  if (options.token !== undefined) return request("GET", path, options);
+  for (;;) {
+    while (readPause) await readPause;
+    const interrupted = runningReads.signal;
+    const signal = options.signal ? AbortSignal.any([interrupted, options.signal]) : interrupted;
+    const result = await request<T>("GET", path, { ...options, signal });
+    if (result.ok || !interrupted.aborted) return result;
+  }
+}
+
+let runningReads = new AbortController();
+let readPause: Promise<unknown> | undefined;
+
+/**
+ * Interrupts the page's reads while `action` runs, and then sends them again. Reads with their own `token` continue.
+ *
+ * A browser opens at most six HTTP/1.1 connections to an agent. If the agent is slow, the page's reads occupy all of
+ * them, and a further request can reach its timeout before the browser has sent it.
+ */
+export function withReadsPaused<T>(action: () => Promise<T>): Promise<T> {
+  runningReads.abort();
+  runningReads = new AbortController();
+  const result = action();
+  const pause = Promise.allSettled([result]).then(() => {
+    if (readPause === pause) readPause = undefined;
+  });
+  readPause = pause;
+  return result;
 }
 
 /** The API's maximum page size. */

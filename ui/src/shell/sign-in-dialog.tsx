@@ -1,10 +1,10 @@
-import { useState } from "preact/hooks";
+import { useEffect, useRef, useState } from "preact/hooks";
 
 import { CopyButton, ValueList } from "../components/code";
 import { Dialog } from "../components/dialog";
 import { TextField } from "../components/field";
 import { Time } from "../components/time";
-import { read, write } from "../core/api";
+import { read, withReadsPaused, write, type RequestOptions } from "../core/api";
 import type { ApiError } from "../core/api-error";
 import { names } from "../core/format";
 import { settings } from "../core/settings";
@@ -12,6 +12,9 @@ import { adoptToken, forgetToken, token } from "../core/session";
 import { isSignInOpen } from "../core/sign-in";
 import { beginOidcLogin } from "./oidc-login";
 import { useOwnToken, type OwnToken } from "./token-name";
+
+/** Signing in has a longer timeout than other requests, because it is most needed when the agent is overloaded. */
+const SIGN_IN_MILLIS = 120_000;
 
 const close = () => void (isSignInOpen.value = false);
 
@@ -73,18 +76,27 @@ function SignInForm() {
   const [method, setMethod] = useState("");
   const [error, setError] = useState<ApiError>();
   const [isBusy, setBusy] = useState(false);
+  const attempt = useRef<AbortController>(undefined);
+  // Closing the dialog cancels the attempt, so that the page's reads resume.
+  useEffect(() => () => attempt.current?.abort(), []);
 
   const signIn = async () => {
     setBusy(true);
     setError(undefined);
-    const found = way === "token" ? await checkToken(secret.trim()) : await logIn(method.trim(), secret.trim());
+    attempt.current = new AbortController();
+    const options = { signal: attempt.current.signal, timeoutMillis: SIGN_IN_MILLIS };
+    const found = await withReadsPaused(() =>
+      way === "token" ? checkToken(secret.trim(), options) : logIn(method.trim(), secret.trim(), options),
+    );
     setBusy(false);
+    if (options.signal.aborted) return;
     if (typeof found === "object") setError(found);
     else if (found !== "") {
       adoptToken(found);
       close();
     }
   };
+  const isTransient = error && ["unreachable", "unavailable", "unknown-outcome"].includes(error.kind);
   return (
     <form
       onSubmit={(event) => {
@@ -125,21 +137,24 @@ function SignInForm() {
       />
       {error && (
         <p class="bad" role="alert">
-          {error.text}
+          {error.text} {isTransient && "Your input is kept, so you can try again."}
         </p>
       )}
       <p class="buttons">
         <button type="submit" class="button primary" disabled={isBusy}>
-          Sign in
+          {isTransient ? "Try again" : "Sign in"}
         </button>
+        <span class="soft" role="status">
+          {isBusy && "Waiting for the agent, for up to 2 minutes…"}
+        </span>
       </p>
     </form>
   );
 }
 
 /** Validates a token with the agent. Returns the secret if it is valid, or the error otherwise. */
-async function checkToken(secret: string): Promise<string | ApiError> {
-  const result = await read<OwnToken>("/v1/acl/token/self", { token: secret });
+async function checkToken(secret: string, options: RequestOptions): Promise<string | ApiError> {
+  const result = await read<OwnToken>("/v1/acl/token/self", { ...options, token: secret });
   return result.ok ? secret : result.error;
 }
 
@@ -147,9 +162,9 @@ async function checkToken(secret: string): Promise<string | ApiError> {
  * Exchanges a credential for a token. If the credential is empty, starts an OIDC login instead and returns an empty
  * string.
  */
-async function logIn(method: string, credential: string): Promise<string | ApiError> {
+async function logIn(method: string, credential: string, options: RequestOptions): Promise<string | ApiError> {
   if (credential === "") return (await beginOidcLogin(method)) ?? "";
   const body = { AuthMethod: method, BearerToken: credential, Meta: { client: "web UI" } };
-  const result = await write<{ SecretID: string }>("POST", "/v1/acl/login", { body });
+  const result = await write<{ SecretID: string }>("POST", "/v1/acl/login", { ...options, body });
   return result.ok ? result.data.SecretID : result.error;
 }
