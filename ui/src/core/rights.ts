@@ -7,6 +7,8 @@ import { useEffect } from "preact/hooks";
 
 import { write } from "./api";
 import type { MissingRight } from "./api-error";
+import { namespaceOf } from "./namespace";
+import { DEFAULT_NAMESPACE } from "./service-name";
 import { settings } from "./settings";
 import { token } from "./session";
 
@@ -14,7 +16,7 @@ import { token } from "./session";
 const decisions = signal<ReadonlyMap<string, boolean>>(new Map());
 token.subscribe(() => (decisions.value = new Map()));
 
-const wanted = new Map<string, MissingRight>();
+const wanted = new Map<string, MissingRight & { namespace: string }>();
 let timer: ReturnType<typeof setTimeout> | undefined;
 
 /** Maximum number of permissions checked in one request. */
@@ -26,11 +28,12 @@ const RIGHTS_MAX = 64;
  * request.
  */
 export function useMissingRight(right: string, name = ""): MissingRight | undefined {
-  const key = `${right} ${name}`;
+  const namespace = /^(service|intention):/.test(right) ? namespaceOf(name) : DEFAULT_NAMESPACE;
+  const key = `${right} ${namespace} ${name}`;
   const secret = token.value;
   useEffect(() => {
     if (!settings.aclsEnabled || decisions.value.has(key)) return;
-    wanted.set(key, { right, name });
+    wanted.set(key, { right, name, namespace });
     timer ??= setTimeout(() => void decide(), 0);
   }, [key, secret]);
   return decisions.value.get(key) === false ? { right, name } : undefined;
@@ -41,9 +44,11 @@ async function decide(): Promise<void> {
   const batch = [...wanted].slice(0, RIGHTS_MAX);
   for (const [key] of batch) wanted.delete(key);
   if (wanted.size > 0) timer = setTimeout(() => void decide(), 0);
-  const body = batch.map(([, { right, name }]) => {
+  const body = batch.map(([, { right, name, namespace }]) => {
     const [Resource = "", Access = ""] = right.split(":");
-    return { Resource, Access, Segment: name };
+    if (namespace === DEFAULT_NAMESPACE) return { Resource, Access, Segment: name };
+    // The agent would read the key `shop/db` as the name of a service in `default`.
+    return { Resource, Access, Segment: name.slice(namespace.length + 1), Namespace: namespace };
   });
   const secret = token.value;
   const result = await write<{ Allow: boolean }[]>("POST", "/v1/internal/acl/authorize", { body });
