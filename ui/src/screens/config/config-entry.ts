@@ -88,6 +88,19 @@ export function writeRight({ kind, name }: EntryName): MissingRight {
   return { right: `${resource}:write`, name: resource === "service" || resource === "intention" ? name : "" };
 }
 
+/** Returns a warning if another tool writes the entry, and may therefore overwrite a change. */
+export function ownerWarnings(entry: ConfigEntry | undefined): string[] {
+  const { "weft-applied-by": set, "weft-resource": resource, "external-source": source } = entry?.Meta ?? {};
+  const owner =
+    source === "kubernetes"
+      ? `Kubernetes${resource ? ` (${resource})` : ""}`
+      : set === "container-labels"
+        ? "container labels"
+        : set && `weft apply (${set})`;
+  if (!entry || !owner) return [];
+  return [`${entry.Kind} ${entry.Name} is managed by ${owner}. Make the change there too, or it can be overwritten.`];
+}
+
 /** Returns the entry without the fields that the servers compute. */
 export function withoutComputed(entry: ConfigEntry): ConfigEntry {
   const { Kind, Name, ...fields } = entry;

@@ -12,10 +12,18 @@ import { useResource } from "../../core/resource";
 import { useMissingRight } from "../../core/rights";
 import { link, useParameter, useUnsavedText } from "../../core/router";
 import { settledText } from "../../data/settled-write";
-import { addressProblem, entryText, exampleText, isPartOf, writeRight, type ConfigEntry } from "./config-entry";
+import {
+  addressProblem,
+  entryText,
+  exampleText,
+  isPartOf,
+  ownerWarnings,
+  writeRight,
+  type ConfigEntry,
+} from "./config-entry";
 import { usePlan } from "./config-plan";
 import { DeleteDialog } from "./delete-dialog";
-import { PlanView } from "./plan-view";
+import { PlanView, ProblemList } from "./plan-view";
 import { TwoVersions } from "./two-versions";
 import { useDeparture } from "./use-departure";
 import { useEntryWrite } from "./use-entry-write";
@@ -147,6 +155,7 @@ function OpenEditor({ kind, name, entry, current, draft, setDraft, reload }: Ope
         {problem && <p class="bad">{problem}</p>}
       </div>
       <Section title="What changes">
+        <ProblemList problems={ownerWarnings(entry)} />
         {isOvertaken ? (
           <TwoVersions
             title={`The entry was ${current.index === 0 ? "deleted" : "changed"} while you were editing it`}

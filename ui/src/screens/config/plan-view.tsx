@@ -2,6 +2,7 @@ import { Difference } from "../../components/code";
 import { Icon } from "../../components/icon";
 import { ErrorMessage } from "../../components/loaded-data";
 import { count, duration, names, short } from "../../core/format";
+import { reachableRoutes } from "../service/routes";
 import type { CallDecision, ChainRoute, ConfigPlan, PlannedChange } from "./config-plan";
 import { problemText } from "./config-entry";
 
@@ -11,10 +12,12 @@ interface PlanViewProps {
   subject: string;
   /** Whether the text equals the stored entry. */
   isUnchanged?: boolean;
+  /** Text to show if the plan has no changes, for settings that plans do not describe. */
+  emptyText?: string;
 }
 
 /** Shows the routes and calls that a change affects, or the reason why the agent would reject it. */
-export function PlanView({ planned: { plan, error, isOutdated }, subject, isUnchanged }: PlanViewProps) {
+export function PlanView({ planned: { plan, error, isOutdated }, subject, isUnchanged, emptyText }: PlanViewProps) {
   if (error)
     return error.reason.startsWith("config.") ? (
       <p class="bad">The agent would refuse this: {error.text}</p>
@@ -35,7 +38,7 @@ export function PlanView({ planned: { plan, error, isOutdated }, subject, isUnch
     <div class="config-plan" aria-busy={isOutdated}>
       {problems}
       {plan.Routes.length + plan.Decisions.length === 0 && (
-        <p class="soft">No routes or intention decisions would change.</p>
+        <p class="soft">{emptyText ?? "No routes or intention decisions would change."}</p>
       )}
       {plan.Decisions.length > 0 && <DecisionList decisions={plan.Decisions} />}
       {plan.Routes.map(({ Service, Callers, Before, After }) => (
@@ -96,7 +99,7 @@ function DecisionList({ decisions }: { decisions: ConfigPlan["Decisions"] }) {
 
 /** Formats routes as lines of text so that two versions can be diffed. */
 export function routeText(routes: readonly ChainRoute[]): string {
-  const lines = routes.flatMap(({ Matches, TimeoutMillis, Shares }) => [
+  const lines = reachableRoutes(routes).flatMap(({ Matches, TimeoutMillis, Shares }) => [
     Matches + (TimeoutMillis > 0 ? `, timeout ${duration(TimeoutMillis)}` : ""),
     ...Shares.map(({ Percent, Service, Subset, Instances, Failover }) => {
       const target = `${Service}${Subset && ` ${Subset}`}`;

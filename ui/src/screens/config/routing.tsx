@@ -7,6 +7,7 @@ import { useResource } from "../../core/resource";
 import { link } from "../../core/router";
 import { CanaryNotice } from "../canary/canary";
 import type { ScreenProps } from "../screen";
+import { reachableRoutes } from "../service/routes";
 import { ENTRY_KINDS, entryText, type ConfigEntry } from "./config-entry";
 import type { ChainRoute, RouteShare } from "./config-plan";
 import { ProblemList } from "./plan-view";
@@ -61,7 +62,7 @@ export function RoutingScreen({ parameters: { name = "" } }: ScreenProps) {
 export function RouteList({ routes }: { routes: readonly ChainRoute[] }) {
   return (
     <ol class="config-routes">
-      {routes.map((route, index) => (
+      {reachableRoutes(routes).map((route, index) => (
         <li key={index}>
           <h3>
             {route.Matches}

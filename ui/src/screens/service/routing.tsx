@@ -8,6 +8,7 @@ import { link } from "../../core/router";
 import { callRows, type CallRow } from "../../data/calls";
 import type { TrafficReport } from "../../data/observations";
 import { CanaryNotice } from "../canary/canary";
+import { RouteForms } from "../route-forms";
 import { useCheckHistory, type CheckHistory } from "./check-history";
 import { InstanceThread } from "./check-list";
 import type { InstanceRow } from "./health";
@@ -71,11 +72,7 @@ export function Routing({ name, rows }: { name: string; rows: readonly InstanceR
                 </ul>
               </Section>
             ))}
-            <p class="buttons">
-              <a class="button" href={link`routing-config/${name}`}>
-                Change the routing…
-              </a>
-            </p>
+            <RouteForms name={name} protocol={Protocol} chain={Routes} rows={rows} />
           </>
         );
       }}
