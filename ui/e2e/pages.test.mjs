@@ -28,6 +28,7 @@ const SCREENS = [
   "intentions",
   "config",
   "config/proxy-defaults/global",
+  "namespaces",
   "acls/tokens",
   "proxies",
   "certificates",

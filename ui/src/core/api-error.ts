@@ -53,6 +53,10 @@ const NOT_A_RACE = new Set([
   "config.too_many",
   "history.secret",
   "history.secondary",
+  "namespace.exists",
+  "namespace.in_use",
+  "namespace.name_taken",
+  "namespace.too_many",
 ]);
 
 /** Builds the error for a response with status 400 or higher. */

@@ -11,6 +11,7 @@ import { diagnosticScreens } from "./diagnostics";
 import { galleryScreens } from "./gallery";
 import { intentionScreens } from "./intentions";
 import { keyScreens } from "./kv";
+import { namespaceScreens } from "./namespaces";
 import { nodeScreens } from "./node";
 import { nodeListScreens } from "./nodes";
 import { overviewScreens } from "./overview";
@@ -36,6 +37,7 @@ export const screens: readonly ScreenDefinition[] = [
   ...sessionScreens,
   ...intentionScreens,
   ...configScreens,
+  ...namespaceScreens,
   ...aclScreens,
   ...proxyScreens,
   ...certificateScreens,
@@ -68,6 +70,7 @@ export const navigation: readonly (readonly NavigationEntry[])[] = [
   [
     { title: "Intentions", path: "intentions" },
     { title: "Config entries", path: "config", also: "routing-config" },
+    { title: "Namespaces", path: "namespaces" },
     { title: "ACL", path: "acls" },
   ],
   [

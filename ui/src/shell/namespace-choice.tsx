@@ -2,14 +2,13 @@ import { useEffect } from "preact/hooks";
 
 import { datacenter } from "../core/datacenter";
 import { otherNamespaces } from "../core/namespace";
-import { useResource } from "../core/resource";
 import { address, linkToPath, namespace, navigate } from "../core/router";
 import { ALL_NAMESPACES, DEFAULT_NAMESPACE } from "../core/service-name";
+import { useNamespaces } from "../screens/namespaces/namespace-record";
 
 /** Namespace selector. It is hidden if `default` is the only namespace. */
 export function NamespaceChoice() {
-  const rows =
-    useResource<{ Name: string }[]>("/v1/namespaces", ["services", "config"], { atMostEveryMillis: 5_000 }).data ?? [];
+  const rows = useNamespaces().data ?? [];
   const others = rows.map(({ Name }) => Name).filter((name) => name !== DEFAULT_NAMESPACE);
   useEffect(() => void (otherNamespaces.value = others), [others.join()]);
   const shown = namespace.value;
