@@ -6,6 +6,8 @@ import { accessibilityProblems, cutOffParts } from "./inspect.mjs";
 export async function checkDialog(page) {
   const size = page.viewportSize();
   await page.setViewportSize({ width: 360, height: size.height });
+  // The page receives the resize event with its next frame.
+  await page.evaluate(() => new Promise((resolve) => requestAnimationFrame(resolve)));
   assert.deepEqual([...(await cutOffParts(page)), ...(await accessibilityProblems(page))], []);
   await page.setViewportSize(size);
 }

@@ -29,8 +29,13 @@ export function Navigation() {
   useLayoutEffect(() => {
     // In a narrow window, the navigation is one scrolling row, so centre the current entry. This also runs when a
     // badge changes width, because that shifts the following entries.
-    const entry = bar.current?.querySelector("[aria-current]")?.getBoundingClientRect();
-    if (bar.current && entry) bar.current.scrollLeft += entry.left - (bar.current.clientWidth - entry.width) / 2;
+    const centre = () => {
+      const entry = bar.current?.querySelector("[aria-current]")?.getBoundingClientRect();
+      if (bar.current && entry) bar.current.scrollLeft += entry.left - (bar.current.clientWidth - entry.width) / 2;
+    };
+    centre();
+    window.addEventListener("resize", centre);
+    return () => window.removeEventListener("resize", centre);
   }, [current, ...Object.values(badges).map(({ value }) => (value > 0 ? String(value).length : 0))]);
   return (
     <nav ref={bar} class="screens" aria-label="Screens">

@@ -79,7 +79,10 @@ export function EditNamespace({ record, onClose }: { record: NamespaceRecord | u
           <TextField
             label="Name"
             value={name}
-            onInput={(name) => setEdits({ ...edits, name })}
+            onInput={(name) => {
+              setEdits({ ...edits, name });
+              write.clear();
+            }}
             isFirst
             hint="It cannot be changed later."
             error={name === "" || isNameValid ? undefined : "Use 1 to 63 letters, digits and hyphens."}
@@ -150,7 +153,7 @@ export function DeleteNamespace({ record, onClose }: { record: NamespaceRecord; 
     <Dialog title={`Delete the namespace ${Name}?`} onClose={onClose}>
       <ProblemList problems={ownerWarning(record)} />
       {serviceNames.length > 0 ? (
-        <p>
+        <p class="namespaces-in-use">
           It cannot be deleted while it has instances. Stop or deregister the instances of{" "}
           <a href={linkToPath("services", datacenter, Name)}>{names(serviceNames, 6)}</a> first.
         </p>

@@ -134,13 +134,13 @@ export function RetryForm(props: RouteFormProps) {
               }
             />
             <span>
-              {condition} <span class="soft">{CONDITIONS[condition]}</span>
+              {condition} <span class="soft">{condition in CONDITIONS && `(${CONDITIONS[condition] ?? ""})`}</span>
             </span>
           </label>
         ))}
       </fieldset>
       <div class="route-form-columns">
-        <TextField label="Other status codes" hint="Such as 409, 429." {...codes} />
+        <TextField label="Status codes" hint="Such as 409, 429." {...codes} />
         <TextField label="Number of retries" hint="1 if empty." {...bound(props, "NumRetries", stored.NumRetries)} />
       </div>
     </PlannedForm>
@@ -163,7 +163,7 @@ export function SplitForm(props: RouteFormProps) {
           <TextField
             key={key}
             label={label}
-            hint={version && `A weight creates this subset, for version ${version}.`}
+            hint={version && `New subset for ${version}.`}
             {...bound(props, key, split.Weight)}
           />
         ))}

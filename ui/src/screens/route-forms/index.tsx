@@ -32,7 +32,7 @@ export function RouteForms(props: RouteFormsProps) {
     <>
       <p class="buttons">
         {!["http", "http2", "grpc"].includes(protocol) ? (
-          <span class="soft">
+          <span class="soft route-form-protocol">
             Request timeouts, retries and traffic splits need the protocol http, http2 or grpc, but {name} uses{" "}
             {protocol}. <a href={link`config/service-defaults/${name}`}>Set the protocol…</a>
           </span>
