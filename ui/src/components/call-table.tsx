@@ -5,7 +5,7 @@ import { inRange } from "../data/use-time-range";
 import { pointedCall } from "../graph/traffic-graph";
 import { callColumns, CallName } from "./call-columns";
 import { DataTable, type TableColumn } from "./data-table";
-import { axisWords, MomentSlider, SelectionNote, Threads, TimeMarks, type TimeWindow } from "./threads";
+import { axisWords, MomentSlider, SelectionNote, Threads, TimeMarks, type TimeWindow } from "./charts/threads";
 
 interface CallTableProps {
   rows: readonly CallRow[];

@@ -1,6 +1,6 @@
 import { useMemo } from "preact/hooks";
 
-import type { TimeMark, TimeWindow } from "../components/threads";
+import type { TimeMark, TimeWindow } from "../components/charts/threads";
 import { sentence } from "../core/format";
 import { withQuery } from "../core/paths";
 import { useResource, type Resource } from "../core/resource";

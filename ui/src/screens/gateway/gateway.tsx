@@ -1,7 +1,7 @@
 import { EmptyList, ErrorMessage, LoadedData } from "../../components/loaded-data";
 import { Section } from "../../components/page";
 import { StatusMark } from "../../components/status";
-import { TimeRangeBar } from "../../components/time-range-bar";
+import { TimeRangeBar } from "../../components/charts/time-range-bar";
 import { names, sentence } from "../../core/format";
 import { url } from "../../core/paths";
 import { useResource } from "../../core/resource";

@@ -5,7 +5,7 @@ import { CallTable } from "../../components/call-table";
 import { Icon } from "../../components/icon";
 import { EmptyList, LoadedData, Loading } from "../../components/loaded-data";
 import { Page } from "../../components/page";
-import { TimeRangeBar } from "../../components/time-range-bar";
+import { TimeRangeBar } from "../../components/charts/time-range-bar";
 import { names } from "../../core/format";
 import { useResource } from "../../core/resource";
 import { link } from "../../core/router";

@@ -1,5 +1,5 @@
 /** Chart lines for the rate, errors and latency of a service's incoming traffic. */
-import type { ChartLine } from "../../components/time-chart";
+import type { ChartLine } from "../../components/charts/time-chart";
 import { allCalls, sumOfSeries, totalRow } from "../../data/calls";
 import type { ReceivedStep, TrafficReport } from "../../data/observations";
 import { isIntended } from "../../data/refusal-reasons";

@@ -1,7 +1,7 @@
 import { allowCall } from "../../components/allow-dialog";
 import { callColumns } from "../../components/call-columns";
 import { DataTable, type TableColumn } from "../../components/data-table";
-import { axisWords, Threads, TimeMarks } from "../../components/threads";
+import { axisWords, Threads, TimeMarks } from "../../components/charts/threads";
 import { explainCall } from "../../components/why-panel";
 import { link } from "../../core/router";
 import { displayName, isService } from "../../data/call-names";

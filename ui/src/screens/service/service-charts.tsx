@@ -1,8 +1,8 @@
 import { useMemo, useState } from "preact/hooks";
 
 import { Section } from "../../components/page";
-import { axisWords, type TimeWindow } from "../../components/threads";
-import { TimeChart } from "../../components/time-chart";
+import { axisWords, type TimeWindow } from "../../components/charts/threads";
+import { TimeChart } from "../../components/charts/time-chart";
 import { latency, percent, rate } from "../../core/format";
 import { link } from "../../core/router";
 import { allCalls } from "../../data/calls";

@@ -1,8 +1,8 @@
 import { useMemo } from "preact/hooks";
 
 import { EmptyList, LoadedData } from "../../components/loaded-data";
-import { MomentSlider, SelectionNote } from "../../components/threads";
-import { TimeRangeBar } from "../../components/time-range-bar";
+import { MomentSlider, SelectionNote } from "../../components/charts/threads";
+import { TimeRangeBar } from "../../components/charts/time-range-bar";
 import { useResource } from "../../core/resource";
 import { emptyRow } from "../../data/calls";
 import type { ServiceSummary } from "../../data/catalog";

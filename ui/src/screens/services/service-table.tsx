@@ -4,7 +4,7 @@ import { CallErrors } from "../../components/call-columns";
 import { DataTable, type TableColumn } from "../../components/data-table";
 import { FilterBar, useFilter } from "../../components/field";
 import { severityOf, StatusMark } from "../../components/status";
-import { Threads } from "../../components/threads";
+import { Threads } from "../../components/charts/threads";
 import { rate } from "../../core/format";
 import { link } from "../../core/router";
 import { isService } from "../../data/call-names";
@@ -45,7 +45,6 @@ function meshMark(service: ListedService): string {
 export function ServiceTable({ rows }: { rows: readonly ListedService[] }) {
   const { rows: calls, series, window } = useTraffic();
   const received = useMemo(() => receivedTraffic(calls, series), [calls, series]);
-  const busiest = Math.max(1, ...[...received.values()].map((traffic) => traffic.perSecond * 15));
   const [kinds, sources] = [useChosen("kind"), useChosen("source")];
   const chosen = rows.filter(
     (service) =>
@@ -116,7 +115,7 @@ export function ServiceTable({ rows }: { rows: readonly ListedService[] }) {
       id: "when",
       title: "Last 15 minutes",
       from: "wide",
-      cell: (service) => <Threads window={window} series={of(service)?.series ?? []} busiest={busiest} />,
+      cell: (service) => <Threads window={window} series={of(service)?.series ?? []} />,
     },
   ];
   const status = (name: string) => chosen.filter((service) => serviceStatus(service) === name).length;

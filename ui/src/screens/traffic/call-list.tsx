@@ -1,6 +1,6 @@
 import { callColumns, CallName } from "../../components/call-columns";
 import { DataTable, type TableColumn } from "../../components/data-table";
-import { axisWords, Threads, type TimeWindow } from "../../components/threads";
+import { axisWords, Threads, type TimeWindow } from "../../components/charts/threads";
 import type { CallRow } from "../../data/calls";
 import type { StepCounts } from "../../data/observations";
 import { pointedCall } from "../../graph/traffic-graph";

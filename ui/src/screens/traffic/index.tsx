@@ -3,7 +3,7 @@ import { useMemo } from "preact/hooks";
 import { FilterBar } from "../../components/field";
 import { EmptyList, LoadedData, Loading } from "../../components/loaded-data";
 import { Page } from "../../components/page";
-import { TimeRangeBar } from "../../components/time-range-bar";
+import { TimeRangeBar } from "../../components/charts/time-range-bar";
 import { count, rate } from "../../core/format";
 import { useResource } from "../../core/resource";
 import { useParameter } from "../../core/router";

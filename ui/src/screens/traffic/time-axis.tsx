@@ -1,6 +1,6 @@
 import { useMemo } from "preact/hooks";
 
-import { MomentSlider, SelectionNote, Threads, TimeMarks, type TimeWindow } from "../../components/threads";
+import { MomentSlider, SelectionNote, Threads, TimeMarks, type TimeWindow } from "../../components/charts/threads";
 import { sumOfSeries, type CallRow } from "../../data/calls";
 import type { StepCounts } from "../../data/observations";
 

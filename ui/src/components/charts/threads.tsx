@@ -1,12 +1,12 @@
 import { useRef } from "preact/hooks";
 
-import { clock, rate } from "../core/format";
-import { link } from "../core/router";
-import type { StepCounts } from "../data/observations";
-import { exactTime, periodWords } from "../data/time-range";
+import { clock, rate } from "../../core/format";
+import { link } from "../../core/router";
+import type { StepCounts } from "../../data/observations";
+import { exactTime, periodWords } from "../../data/time-range";
 import { labelSides } from "./mark-labels";
 import { stripShapes, unknownRuns } from "./strip-shapes";
-import { useWidth } from "./use-width";
+import { useWidth } from "../use-width";
 
 /** The time axis of all timelines and charts. */
 export interface TimeWindow {
@@ -38,8 +38,6 @@ interface ThreadsProps {
   window: TimeWindow;
   /** Counts for each time step. If this is empty, only the marks are drawn. */
   series: readonly StepCounts[];
-  /** Ignored, because each timeline has its own labelled scale. */
-  busiest?: number;
   /** Called with the time that the user clicked. */
   onChoose?: (millis: number) => void;
 }

@@ -1,10 +1,10 @@
 import type { ComponentChildren } from "preact";
 
-import { moment } from "../core/format";
-import { setParameter } from "../core/router";
-import { DEFAULT_RANGE, MINUTE_MILLIS, movedUntil } from "../data/time-range";
-import type { ObservedTraffic } from "../data/use-traffic";
-import { ErrorMessage } from "./loaded-data";
+import { moment } from "../../core/format";
+import { setParameter } from "../../core/router";
+import { DEFAULT_RANGE, MINUTE_MILLIS, movedUntil } from "../../data/time-range";
+import type { ObservedTraffic } from "../../data/use-traffic";
+import { ErrorMessage } from "../loaded-data";
 
 const PRESETS = ["1m", "5m", "15m", "1h", "6h", "24h"];
 

@@ -1,11 +1,11 @@
 import { useRef } from "preact/hooks";
 
-import { clock } from "../core/format";
-import { exactTime } from "../data/time-range";
+import { clock } from "../../core/format";
+import { exactTime } from "../../data/time-range";
 import { axisTicks, linePath, timeTicks } from "./chart-scale";
 import { unknownRuns } from "./strip-shapes";
 import type { TimeWindow } from "./threads";
-import { useWidth } from "./use-width";
+import { useWidth } from "../use-width";
 import "./time-chart.css";
 
 export interface ChartLine {

@@ -1,5 +1,5 @@
 /** Computes the shapes of a traffic timeline. The x unit is one step, and the y unit is the height of the peak. */
-import type { StepCounts } from "../data/observations";
+import type { StepCounts } from "../../data/observations";
 
 /** Minimum height of a bar of errors, so that errors at a low rate remain visible beside a high peak. */
 const ERROR_HEIGHT_MIN = 0.16;
