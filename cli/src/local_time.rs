@@ -42,7 +42,12 @@ impl LocalClock {
             datetime.and_then(|datetime| zone.to_timestamp(datetime).ok())
         };
         let millis = parsed.and_then(|time| u64::try_from(time.as_millisecond()).ok());
-        millis.ok_or_else(|| format!("{text:?} is not a time such as 03:10, '2027-01-09 03:10', 2027-01-09T03:10:00Z, or 2h for two hours ago"))
+        millis.ok_or_else(|| {
+            format!(
+                "{text:?} is not a time such as 03:10, '2027-01-09 03:10', \
+                 2027-01-09T03:10:00Z, or 2h for two hours ago"
+            )
+        })
     }
 
     /// Formats a time in a form that [`Self::parse`] accepts. The date is omitted within the last 24 hours.

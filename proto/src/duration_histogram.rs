@@ -18,6 +18,12 @@ pub const REQUEST_BOUNDS_MICROS: [u64; 12] = [
     30_000_000,
 ];
 
+/// Converts histogram counts from a different version of weft, which may use more or fewer buckets.
+#[must_use]
+pub fn bucket_counts<const N: usize>(counts: &[u64]) -> [u64; N] {
+    std::array::from_fn(|at| counts.get(at).copied().unwrap_or_default())
+}
+
 /// A histogram that tracks the count of durations per bucket and their sum.
 #[derive(Debug, Default)]
 pub struct DurationHistogram {

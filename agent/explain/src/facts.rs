@@ -14,7 +14,7 @@ use weft_proto::v1;
 
 use crate::remedy::on_node;
 use crate::similar;
-use crate::traffic::TrafficFinding;
+use crate::traffic_finding::TrafficFinding;
 
 /// Maximum age of a current report. Agents report every five seconds, so an older report means that the agent has lost
 /// its server connection.

@@ -32,6 +32,7 @@ mod step_kind;
 #[cfg(test)]
 mod tests;
 mod traffic;
+mod traffic_finding;
 mod traffic_step;
 
 pub use call::{CallFacts, explain_call, is_placeholder, upstream_name};
@@ -48,9 +49,10 @@ pub use lock::{LockFacts, explain_lock};
 pub use outside::{OutsideTarget, explain_outside};
 pub use request::{explain_request, services_of_request};
 pub use traffic::{
-    COMPARED_STEPS, INSTANCE_STEPS, Timeline, TrafficAnomaly, TrafficEvaluation, TrafficFinding,
-    evaluate_past_traffic, evaluate_traffic, is_occasional,
+    COMPARED_STEPS, INSTANCE_STEPS, Timeline, evaluate_past_traffic, evaluate_traffic,
+    is_occasional,
 };
+pub use traffic_finding::{TrafficAnomaly, TrafficEvaluation, TrafficFinding};
 
 /// Placeholder for the path of a recorded request that the user may not see. Cannot collide with a real path.
 pub const HIDDEN_PATH: &str = "(hidden path)";

@@ -92,7 +92,7 @@ fn formatted(millis: u64) -> String {
     duration::format(Duration::from_millis(millis))
 }
 
-/// Of all timeouts that apply to the request, selects the one that is closest to the request's duration.
+/// Selects the applicable timeout that is closest to the request's duration.
 fn timeout<'a>(cluster: &ClusterFacts<'a>, request: &v1::ObservedRequest) -> ReachedLimit<'a> {
     let service = &request.destination;
     let took = request.took_micros / 1_000;
@@ -259,7 +259,8 @@ fn upstream_limit<'a>(
     cluster: &ClusterFacts<'a>,
     request: &v1::ObservedRequest,
 ) -> Option<ReachedLimit<'a>> {
-    let (caller, service) = (&request.source, &request.destination);
+    let caller = &request.source;
+    let service = &request.destination;
     let proxies = ServicePresence::read(cluster.reader, caller).proxies;
     let upstreams = proxies
         .iter()

@@ -2,7 +2,7 @@
 
 use crate::explanation::ExplainStep;
 use crate::step_kind::COMPARISON;
-use crate::traffic::{TrafficAnomaly, TrafficFinding};
+use crate::traffic_finding::{TrafficAnomaly, TrafficFinding};
 
 /// IDs of the checks whose anomalies do not make requests fail.
 const DEGRADATIONS: [&str; 4] = [

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use weft_proto::duration_histogram::REQUEST_BOUNDS_MICROS;
+use weft_proto::duration_histogram::{REQUEST_BOUNDS_MICROS, bucket_counts};
 use weft_proto::traffic::is_redirect;
 use weft_proto::v1;
 
@@ -163,7 +163,7 @@ impl From<&v1::RouteCounts> for PathMetrics {
             failures: counts.failures,
             client_errors: counts.client_errors,
             redirects: counts.redirects,
-            durations: super::telemetry::histogram(&counts.durations),
+            durations: bucket_counts(&counts.durations),
         }
     }
 }

@@ -7,15 +7,15 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use weft_base::saturating_millis;
-use weft_proto::duration_histogram::REQUEST_BOUNDS_MICROS;
+use weft_proto::duration_histogram::{REQUEST_BOUNDS_MICROS, bucket_counts};
 use weft_proto::v1;
 
 /// Minimum pause between two writes of the caller for the first write to count as a message without a response.
 const MESSAGE_PAUSE: Duration = Duration::from_millis(2);
 /// Maximum size of a message with which a client ends its session, such as PostgreSQL's `Terminate` within TLS.
-const GOODBYE_BYTES_MAX: u64 = 64;
+const TERMINATION_BYTES_MAX: u64 = 64;
 /// Maximum time within which a server closes the connection after such a message.
-const GOODBYE_DELAY_MAX: Duration = Duration::from_millis(250);
+const TERMINATION_DELAY_MAX: Duration = Duration::from_millis(250);
 
 /// Exchange metrics for one service pair. See [`v1::ConnectionCounts`] for the fields.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -71,7 +71,7 @@ impl From<&ExchangeMetrics> for v1::ConnectionCounts {
 impl From<v1::ConnectionCounts> for ExchangeMetrics {
     fn from(counts: v1::ConnectionCounts) -> Self {
         Self {
-            first_bytes: super::telemetry::histogram(&counts.first_bytes),
+            first_bytes: bucket_counts(&counts.first_bytes),
             first_byte_sum_micros: counts.first_byte_sum_micros,
             stalled_millis: counts.stalled_millis,
             unanswered_writes: counts.unanswered_writes,
@@ -153,14 +153,14 @@ impl ExchangeTimer {
         if self.is_closing.replace(true) {
             return;
         }
-        // A client that says goodbye closes at the same moment as its server, and either may be seen first.
-        let is_goodbye = self.has_response.get()
+        // A client that sends a termination message closes at the same moment as its server, and either may be seen first.
+        let is_terminated = self.has_response.get()
             && self
                 .wait
                 .get()
-                .is_some_and(|(_, sent)| sent <= GOODBYE_BYTES_MAX)
-            && now.saturating_sub(self.last_write.get()) <= GOODBYE_DELAY_MAX;
-        let side = if is_goodbye {
+                .is_some_and(|(_, sent)| sent <= TERMINATION_BYTES_MAX)
+            && now.saturating_sub(self.last_write.get()) <= TERMINATION_DELAY_MAX;
+        let side = if is_terminated {
             ConnectionSide::Source
         } else {
             side
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn first_side_to_close_is_counted_unless_caller_said_goodbye() {
+    fn first_side_to_close_is_counted_unless_caller_ended_its_session() {
         let closers = |steps: &[(u64, Step)]| {
             let metrics = metrics_of(steps);
             (metrics.closed_by_source, metrics.closed_by_destination)
@@ -319,12 +319,12 @@ mod tests {
             closers(&[(1, Request(9)), (2, Close(Destination)), (4, Collect)]),
             (0, 1)
         );
-        let goodbye = [
+        let termination = [
             (1, Response),
             (2, Request(5)),
             (3, Close(Destination)),
             (4, Collect),
         ];
-        assert_eq!(closers(&goodbye), (1, 0));
+        assert_eq!(closers(&termination), (1, 0));
     }
 }

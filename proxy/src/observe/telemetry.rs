@@ -13,7 +13,6 @@ use parking_lot::Mutex;
 use weft_base::saturating_millis;
 pub use weft_proto::duration_histogram::REQUEST_BOUNDS_MICROS;
 
-pub(crate) use self::messages::histogram;
 pub use self::messages::{decode_pairs, encode_pairs};
 use crate::egress::OutsideCalls;
 use crate::http::grpc::GrpcStatus;

@@ -22,6 +22,8 @@ const NOT_RUN: &[(&str, &str)] = &[
         "weft explain request",
         "wants calls through the mesh; the guide",
     ),
+    ("weft explain -at", NEEDS_TRAFFIC_HISTORY),
+    ("weft stat -since", NEEDS_TRAFFIC_HISTORY),
     (
         "weft proxy run",
         "does not end by itself; the tests of containers and pods",
@@ -163,6 +165,8 @@ const NOT_RUN: &[(&str, &str)] = &[
 ];
 
 const NEEDS_CONSUL: &str = "needs a Consul; tests/migrate/run.sh";
+const NEEDS_TRAFFIC_HISTORY: &str =
+    "needs earlier traffic; tests/e2e/mesh/diagnosis.rs and the guide";
 const NEEDS_KUBERNETES: &str = "needs a Kubernetes cluster; tests/python/kubernetes/migration";
 
 /// Gossip keys used by the examples: the server's initial key and its replacement.

@@ -98,13 +98,11 @@ fn json_of(w: &World, token: &str, arguments: &[&str]) -> (Option<i32>, Value) {
     (output.status.code(), answer)
 }
 
-#[test]
-fn database_that_closes_connections_is_found_now_and_after_restart() {
-    let mut w = World::servers(1).clients(1).start();
+/// Starts `web`, `api` and `db`, and returns a client that calls `api` through the proxy of `web`.
+fn start_services(w: &World, is_full: Arc<AtomicBool>) -> Api {
     let client = w.at(11);
-    let is_full = Arc::new(AtomicBool::new(false));
     let [to_api, to_db] = [9191, 9192].map(|port| format!("{}:{port}", w.address(11)));
-    let db = start_database(&format!("{}:5432", w.address(1)), is_full.clone());
+    let db = start_database(&format!("{}:5432", w.address(1)), is_full);
     let api = start_api(&format!("{}:8081", w.address(11)), to_db.clone());
     let created = w.cli(
         11,
@@ -115,10 +113,11 @@ fn database_that_closes_connections_is_found_now_and_after_restart() {
     intend(&client, "api", "db", "allow");
     register(&w.at(1), db, &proxy("db", 21_000, db, &[]));
     register(&client, api, &proxy("api", 21_001, api, &[("db", &to_db)]));
+    let web = serve(&format!("{}:0", w.address(11)), |_| Ok(()));
     register(
         &client,
-        api,
-        &proxy("web", 21_002, api, &[("api", &to_api)]),
+        web,
+        &proxy("web", 21_002, web, &[("api", &to_api)]),
     );
     let api = Api::new(&to_api);
     w.until("api to answer", || {
@@ -126,8 +125,13 @@ fn database_that_closes_connections_is_found_now_and_after_restart() {
             .ok()
             .filter(|answer| answer.status == 200)
     });
+    api
+}
 
-    let signals = under_traffic(&w, &api, "three steps of healthy traffic", || {
+/// Sends healthy traffic until there is a baseline, and checks the signals of the TCP connections.
+fn record_baseline(w: &World, api: &Api) {
+    let client = w.at(11);
+    let signals = under_traffic(w, api, "three steps of healthy traffic", || {
         let traffic = client
             .get("/v1/internal/ui/traffic?service=db&by=instance")
             .ok()?
@@ -148,6 +152,36 @@ fn database_that_closes_connections_is_found_now_and_after_restart() {
         2,
         "{signals}"
     );
+}
+
+fn assert_history_respects_permissions_and_range(w: &World) {
+    let client = w.at(11);
+    let of_web = acl::token(&client, r#"service "web" { policy = "read" }"#);
+    for arguments in [&["explain", "-at", "1s"][..], &["stat", "-since=6h"]] {
+        let text = w.until("the token to work", || {
+            let (_, answer) = json_of(w, &of_web.secret, arguments);
+            Some(answer.to_string()).filter(|text| text.contains("web"))
+        });
+        assert!(!text.contains("api") && !text.contains("db"), "{text}");
+    }
+    for arguments in [
+        ["explain", "-at", "3h"],
+        ["explain", "-at", "2999-01-01 00:00"],
+    ] {
+        let text = output_text(&w.cli(11, &arguments));
+        assert!(text.contains("the traffic history reaches from"), "{text}");
+    }
+    let text = output_text(&w.cli(11, &["stat", "-since=25h"]));
+    assert!(text.contains("24 hours"), "{text}");
+}
+
+#[test]
+fn database_that_closes_connections_is_found_now_and_after_restart() {
+    let mut w = World::servers(1).clients(1).start();
+    let client = w.at(11);
+    let is_full = Arc::new(AtomicBool::new(false));
+    let api = start_services(&w, is_full.clone());
+    record_baseline(&w, &api);
 
     is_full.store(true, Ordering::SeqCst);
     let (finding, explanation) = under_traffic(&w, &api, "the finding about the database", || {
@@ -224,23 +258,7 @@ fn database_that_closes_connections_is_found_now_and_after_restart() {
         "{table}"
     );
 
-    let of_web = acl::token(&client, r#"service "web" { policy = "read" }"#);
-    for arguments in [&["explain", "-at", "1s"][..], &["stat", "-since=6h"]] {
-        let text = w.until("the token to work", || {
-            let (_, answer) = json_of(&w, &of_web.secret, arguments);
-            Some(answer.to_string()).filter(|text| text.contains("web"))
-        });
-        assert!(!text.contains("api") && !text.contains("db"), "{text}");
-    }
-    for arguments in [
-        ["explain", "-at", "3h"],
-        ["explain", "-at", "2999-01-01 00:00"],
-    ] {
-        let text = output_text(&w.cli(11, &arguments));
-        assert!(text.contains("the traffic history reaches from"), "{text}");
-    }
-    let text = output_text(&w.cli(11, &["stat", "-since=25h"]));
-    assert!(text.contains("24 hours"), "{text}");
+    assert_history_respects_permissions_and_range(&w);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use weft_proto::v1;
 use super::CallCase;
 use crate::explanation::{COUNTED_FAILURES, ExplainStep, StepVerdict};
 use crate::step_kind::{ANSWER, APPLICATION, CLIENTS, COMPARISON, INSTANCES, LIMITS, STABILITY};
-use crate::traffic::{TrafficAnomaly, TrafficFinding};
+use crate::traffic_finding::{TrafficAnomaly, TrafficFinding};
 use crate::{failure_cause, traffic_step};
 
 /// Maximum age of a failed handshake that is still reported.

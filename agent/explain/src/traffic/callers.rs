@@ -5,7 +5,7 @@ use weft_proto::v1;
 use super::comparison::EVENTS_MIN;
 use super::conclusion::Origin;
 use super::dependencies::rate;
-use super::graph::{ObservedCall, STEPS};
+use super::graph::{CallEdge, STEPS};
 use super::signal::Signal;
 use super::symptom::activity;
 use super::text::{decimal, group_name};
@@ -24,7 +24,7 @@ pub(super) struct ChangedCaller<'a> {
 }
 
 impl<'a> Origin<'_, 'a> {
-    fn all_callers(&self) -> impl Iterator<Item = &ObservedCall<'a>> {
+    fn all_callers(&self) -> impl Iterator<Item = &CallEdge<'a>> {
         self.graph
             .calls_to(self.call.destination)
             .map(|(_, call)| call)
@@ -80,7 +80,7 @@ impl<'a> Origin<'_, 'a> {
         // A pool opens its connections when the traffic begins.
         let first = activity(call).iter().position(|step| step.total > 0)?;
         let steps = affected.symptom.baseline(call)?.start.max(first + 2)..STEPS;
-        let left_open = |other: &ObservedCall<'_>| {
+        let left_open = |other: &CallEdge<'_>| {
             let all = other
                 .traffic
                 .sum(steps.clone())
@@ -149,7 +149,8 @@ impl<'a> Origin<'_, 'a> {
                 .map(|(_, counts)| Signal::Rejected.of_route(counts).bad)
                 .sum::<u64>() as f64
         };
-        let (new, known) = (rejected(true), rejected(false));
+        let new = rejected(true);
+        let known = rejected(false);
         (!before.is_empty() && new + known > 0.0)
             .then_some(new >= NEW_ROUTES_SHARE_MIN * (new + known))
     }

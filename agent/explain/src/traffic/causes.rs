@@ -9,7 +9,7 @@ use weft_proto::traffic_names::CLIENTS;
 
 use super::dependencies::{DependencyState, Effect};
 use super::graph::{CallGraph, CallId};
-use super::location::Location;
+use super::location::SymptomLocation;
 use super::symptom::{Symptom, SymptomKind};
 
 /// Maximum number of steps between the onsets of two symptoms of the same fault.
@@ -18,7 +18,7 @@ const SAME_FAULT_STEPS: usize = 4;
 /// A call with a symptom.
 pub(super) struct AffectedCall<'a> {
     pub(super) symptom: Symptom<'a>,
-    pub(super) location: Location<'a>,
+    pub(super) location: SymptomLocation<'a>,
     /// The state of the destination's own calls. `None` if those calls cannot cause the symptom.
     pub(super) dependencies: Option<Vec<(CallId, DependencyState<'a>)>>,
     /// The call whose symptom explains this call's symptom.
@@ -77,7 +77,7 @@ impl<'a> AffectedCalls<'a> {
 
     fn insert(&mut self, graph: &CallGraph<'a>, id: CallId, symptom: Symptom<'a>) {
         let affected = AffectedCall {
-            location: Location::of(graph, &graph.calls[id], &symptom),
+            location: SymptomLocation::of(graph, &graph.calls[id], &symptom),
             symptom,
             dependencies: None,
             caused_by: None,
@@ -257,7 +257,8 @@ fn have_same_origin(one: &AffectedCall<'_>, other: &AffectedCall<'_>) -> bool {
             affected.symptom.kind == SymptomKind::Status && affected.location.callers.is_some();
         affected.symptom.comes_from_application() && !is_of_caller
     };
-    let (reason, other_reason) = (one.symptom.reason(), other.symptom.reason());
+    let reason = one.symptom.reason();
+    let other_reason = other.symptom.reason();
     // Authorization depends on the caller, so each caller needs its own fix.
     let is_same_failure = reason == other_reason && reason.starts_with("proxy.");
     began_together(&one.symptom, &other.symptom)

@@ -7,7 +7,7 @@ use weft_cluster::{CatalogChange, ChangedKind};
 use weft_proto::service_name::ServiceName;
 
 use super::comparison::{EVENTS_MIN, Sample, Shift, last, sum};
-use super::graph::{CallGraph, ObservedCall, STEPS};
+use super::graph::{CallEdge, CallGraph, STEPS};
 
 /// Kinds of config entries that can affect every call.
 const GLOBAL_KINDS: [&str; 3] = ["mesh", "proxy-defaults", "jwt-provider"];
@@ -26,7 +26,7 @@ const SIDECAR_SUFFIX: &str = "-sidecar-proxy";
 /// instances of those in `suspected` are considered.
 pub(super) fn changes_before<'a>(
     graph: &CallGraph<'a>,
-    call: &ObservedCall<'_>,
+    call: &CallEdge<'_>,
     suspected: &[&str],
     onset: usize,
 ) -> Vec<&'a CatalogChange> {
@@ -120,7 +120,7 @@ pub(super) fn is_instance_of(change: &CatalogChange, service: &str) -> bool {
 /// too small for a comparison.
 pub(super) fn outage_after_change(
     graph: &CallGraph<'_>,
-    call: &ObservedCall<'_>,
+    call: &CallEdge<'_>,
     series: &[Sample],
 ) -> Option<Shift> {
     let onset = series.iter().rposition(|step| step.good() > 0)? + 1;

@@ -10,8 +10,8 @@ use super::causes::AffectedCall;
 use super::changes::{changes_before, is_instance_of};
 use super::comparison::{Comparison, Shift};
 use super::dependencies::DependencyState;
-use super::graph::{CallGraph, ObservedCall, STEPS};
-use super::location::InstanceGroup;
+use super::graph::{CallEdge, CallGraph, STEPS};
+use super::location::ComparedGroup;
 use super::signal::{CLIENT_GONE, Signal, mean_micros};
 use super::symptom::SymptomKind;
 use super::text::{duration, group_name, listed, most_rejected};
@@ -69,7 +69,7 @@ impl<'a> Conclusion<'a> {
 /// The deepest anomaly of a fault.
 pub(super) struct Origin<'g, 'a> {
     pub(super) graph: &'g CallGraph<'a>,
-    pub(super) call: &'g ObservedCall<'a>,
+    pub(super) call: &'g CallEdge<'a>,
     pub(super) affected: &'g AffectedCall<'a>,
 }
 
@@ -274,8 +274,8 @@ impl<'a> Origin<'_, 'a> {
     }
 
     /// Returns the command that takes an instance out of service, if a sibling is there to take over its traffic.
-    fn maintenance(&self, group: InstanceGroup<'_>) -> Option<String> {
-        let InstanceGroup::Instance(faulty) = group else {
+    fn maintenance(&self, group: ComparedGroup<'_>) -> Option<String> {
+        let ComparedGroup::Instance(faulty) = group else {
             return None;
         };
         let mut siblings = self

@@ -8,8 +8,8 @@ use weft_proto::v1;
 
 use super::comparison::{Comparison, EVENTS_MIN, Sample, Shift, baseline, sum};
 use super::failures::RecentFailures;
-use super::graph::{CallGraph, CallId, ObservedCall, STEPS};
-use super::location::{InstanceGroup, Location};
+use super::graph::{CallEdge, CallGraph, CallId, STEPS};
+use super::location::{ComparedGroup, SymptomLocation};
 use super::signal::{Signal, latencies, mean_micros, operations};
 use super::symptom::{Symptom, SymptomKind, activity, is_meaningful};
 
@@ -58,9 +58,9 @@ pub(super) enum DependencyState<'a> {
 
 /// A symptom of the calls to a service, for which a cause is sought among the service's own calls.
 pub(super) struct Effect<'g, 'a> {
-    pub(super) call: &'g ObservedCall<'a>,
+    pub(super) call: &'g CallEdge<'a>,
     pub(super) symptom: &'g Symptom<'a>,
-    pub(super) location: &'g Location<'a>,
+    pub(super) location: &'g SymptomLocation<'a>,
 }
 
 impl<'a> Effect<'_, 'a> {
@@ -104,7 +104,7 @@ impl<'a> Effect<'_, 'a> {
     fn state_of(
         &self,
         graph: &CallGraph<'a>,
-        call: &ObservedCall<'a>,
+        call: &CallEdge<'a>,
         own: Option<&Symptom<'a>>,
     ) -> DependencyState<'a> {
         let own = own.filter(|own| own.kind != SymptomKind::Stopped);
@@ -167,7 +167,7 @@ impl<'a> Effect<'_, 'a> {
     fn is_explained_by(
         &self,
         graph: &CallGraph<'a>,
-        call: &ObservedCall<'a>,
+        call: &CallEdge<'a>,
         cause: &Symptom<'a>,
     ) -> bool {
         let steps = self.symptom.steps(graph);
@@ -210,7 +210,7 @@ impl<'a> Effect<'_, 'a> {
 
     /// Compares the mean sizes of requests and responses. A database reports errors within its protocol, so the size of
     /// its responses is the only visible difference.
-    fn changed_sizes(&self, call: &ObservedCall<'a>, onset: usize) -> Option<DependencyState<'a>> {
+    fn changed_sizes(&self, call: &CallEdge<'a>, onset: usize) -> Option<DependencyState<'a>> {
         let responses = size_change(call, onset, |counts| counts.response_bytes)?;
         if responses.factor < SIZE_FACTOR {
             return None;
@@ -237,7 +237,7 @@ impl<'a> Effect<'_, 'a> {
     fn changed_rate(
         &self,
         graph: &CallGraph<'_>,
-        call: &ObservedCall<'_>,
+        call: &CallEdge<'_>,
         onset: usize,
     ) -> Option<DependencyState<'a>> {
         let before = baseline(&activity(call), onset);
@@ -263,7 +263,7 @@ impl<'a> Effect<'_, 'a> {
 /// Builds the symptom for a shift that is only reported because it explains another symptom.
 fn induced<'a>(
     graph: &CallGraph<'a>,
-    call: &ObservedCall<'a>,
+    call: &CallEdge<'a>,
     signal: Signal,
     shift: Shift,
     series: &[Sample],
@@ -280,11 +280,11 @@ fn induced<'a>(
 }
 
 /// Returns `true` if the proxies can see the responses, which proxies of version 0.2 cannot for TCP.
-fn has_responses(call: &ObservedCall<'_>, onset: usize) -> bool {
+fn has_responses(call: &CallEdge<'_>, onset: usize) -> bool {
     total(latencies(&call.traffic.sum(onset..STEPS)).0) > 0
 }
 
-fn first_bad_step(call: &ObservedCall<'_>, signal: Signal) -> usize {
+fn first_bad_step(call: &CallEdge<'_>, signal: Signal) -> usize {
     call.traffic
         .samples(signal)
         .iter()
@@ -293,8 +293,8 @@ fn first_bad_step(call: &ObservedCall<'_>, signal: Signal) -> usize {
 }
 
 fn bad_events_of(
-    call: &ObservedCall<'_>,
-    callers: InstanceGroup<'_>,
+    call: &CallEdge<'_>,
+    callers: ComparedGroup<'_>,
     signal: Signal,
     steps: &Range<usize>,
 ) -> u64 {
@@ -307,7 +307,7 @@ fn bad_events_of(
 }
 
 fn excess(
-    call: &ObservedCall<'_>,
+    call: &CallEdge<'_>,
     signal: Signal,
     steps: Range<usize>,
     before: Option<Range<usize>>,
@@ -320,11 +320,7 @@ fn excess(
 }
 
 /// Returns the time that callers have waited in `steps` beyond the usual latency.
-fn added_micros(
-    call: &ObservedCall<'_>,
-    steps: &Range<usize>,
-    before: Option<Range<usize>>,
-) -> u64 {
+fn added_micros(call: &CallEdge<'_>, steps: &Range<usize>, before: Option<Range<usize>>) -> u64 {
     let usual = before
         .and_then(|before| mean_micros(&call.traffic.sum(before)))
         .unwrap_or_default();
@@ -334,7 +330,7 @@ fn added_micros(
 }
 
 /// Returns the requests or exchanges per second, counted from the first step with traffic.
-pub(super) fn rate(graph: &CallGraph<'_>, call: &ObservedCall<'_>, steps: Range<usize>) -> f64 {
+pub(super) fn rate(graph: &CallGraph<'_>, call: &CallEdge<'_>, steps: Range<usize>) -> f64 {
     let first = activity(call)
         .iter()
         .position(|step| step.total > 0)
@@ -356,7 +352,7 @@ pub(super) struct SizeChange {
 }
 
 pub(super) fn size_change(
-    call: &ObservedCall<'_>,
+    call: &CallEdge<'_>,
     onset: usize,
     bytes: fn(&v1::CallCounts) -> u64,
 ) -> Option<SizeChange> {

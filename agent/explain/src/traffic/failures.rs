@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use weft_proto::v1;
 
 use super::comparison::{EVENTS_MIN, Sample};
-use super::graph::{CallGraph, ObservedCall, RecordedFailure};
+use super::graph::{CallEdge, CallGraph, RecordedFailure};
 use super::signal::{CLIENT_GONE, operations};
 
 /// Length of the period whose failures are considered.
@@ -75,7 +75,7 @@ pub(super) struct Rejections<'a> {
 }
 
 impl<'a> RecentFailures<'a> {
-    pub(super) fn of(graph: &CallGraph<'a>, call: &ObservedCall<'a>) -> Self {
+    pub(super) fn of(graph: &CallGraph<'a>, call: &CallEdge<'a>) -> Self {
         let timeline = graph.timeline;
         let recent = timeline.last(RECENT_SECONDS);
         let since = timeline

@@ -11,7 +11,7 @@ use super::causes::AffectedCalls;
 use super::changes::{changes_before, has_check_failed_since, review_command};
 use super::conclusion::{Confidence, Origin};
 use super::dependencies::DependencyState;
-use super::graph::{CallGraph, CallId, ObservedCall};
+use super::graph::{CallEdge, CallGraph, CallId};
 use super::symptom::{Symptom, SymptomKind};
 use super::text::{decimal, fraction, group_name, listed};
 use super::{TrafficAnomaly, TrafficFinding};
@@ -153,11 +153,7 @@ impl CallGraph<'_> {
     }
 }
 
-fn anomaly(
-    graph: &CallGraph<'_>,
-    call: &ObservedCall<'_>,
-    symptom: &Symptom<'_>,
-) -> TrafficAnomaly {
+fn anomaly(graph: &CallGraph<'_>, call: &CallEdge<'_>, symptom: &Symptom<'_>) -> TrafficAnomaly {
     TrafficAnomaly {
         check_id: symptom.kind.check_id(),
         source: call.source.to_owned(),
@@ -171,8 +167,9 @@ fn anomaly(
 }
 
 /// Returns the step with which to continue if the evidence justifies no fix.
-fn next_step(graph: &CallGraph<'_>, call: &ObservedCall<'_>, symptom: &Symptom<'_>) -> String {
-    let (source, destination) = (call.source, call.destination);
+fn next_step(graph: &CallGraph<'_>, call: &CallEdge<'_>, symptom: &Symptom<'_>) -> String {
+    let source = call.source;
+    let destination = call.destination;
     let tap = ShellCommand::new("weft tap")
         .arg(destination)
         .flag("from", source);
@@ -208,10 +205,11 @@ fn next_step(graph: &CallGraph<'_>, call: &ObservedCall<'_>, symptom: &Symptom<'
 /// Returns the subjects whose findings would explain a symptom.
 fn suspects(
     graph: &CallGraph<'_>,
-    call: &ObservedCall<'_>,
+    call: &CallEdge<'_>,
     symptom: &Symptom<'_>,
 ) -> Vec<v1::FindingSubject> {
-    let (source, destination) = (call.source, call.destination);
+    let source = call.source;
+    let destination = call.destination;
     let resolver = format!("service-resolver/{destination}");
     let node = symptom.record.map_or("", |record| record.node);
     let subjects = match symptom.reason().split_once('.').unwrap_or_default() {
@@ -258,11 +256,7 @@ pub(super) fn subject(kind: &str, name: &str, source: &str) -> v1::FindingSubjec
 
 /// Returns `true` if the caller's health check fails because of this call. The caller still makes the call, which shows
 /// that its process is running.
-fn fails_health_check(
-    graph: &CallGraph<'_>,
-    call: &ObservedCall<'_>,
-    symptom: &Symptom<'_>,
-) -> bool {
+fn fails_health_check(graph: &CallGraph<'_>, call: &CallEdge<'_>, symptom: &Symptom<'_>) -> bool {
     let is_major = symptom.kind == SymptomKind::Responses
         || (symptom.kind != SymptomKind::Retried && symptom.affected.share() >= 0.25);
     let has_failed = match symptom.onset {

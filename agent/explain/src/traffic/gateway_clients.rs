@@ -16,7 +16,7 @@ use super::changes::{changes_before, outage_after_change, review_command};
 use super::comparison::{Sample, Shift, baseline, last, median};
 use super::conclusion::Confidence;
 use super::finding::subject;
-use super::graph::{CallGraph, CallId, ObservedCall, STEPS, Series};
+use super::graph::{CallEdge, CallGraph, CallId, STEPS, Series};
 use super::signal::Signal;
 use super::symptom::{lasting_shift, stop_of};
 use super::text::{fraction, share};
@@ -54,10 +54,10 @@ pub(super) fn findings(graph: &CallGraph<'_>) -> (Vec<TrafficFinding>, BTreeSet<
                 .calls_from(gateway)
                 .filter(|(_, call)| is_service(call.destination))
         };
-        let all = ObservedCall {
+        let all = CallEdge {
             source: gateway,
             traffic: Series::merged(calls().map(|(_, call)| &call.traffic)),
-            ..ObservedCall::default()
+            ..CallEdge::default()
         };
         let whole = is_idle(&all)
             .then(|| handshakes(graph, &all).or_else(|| gateway_responses(graph, &all)));
@@ -77,11 +77,11 @@ pub(super) fn findings(graph: &CallGraph<'_>) -> (Vec<TrafficFinding>, BTreeSet<
     (findings, explained)
 }
 
-fn requests(call: &ObservedCall<'_>) -> Vec<u64> {
+fn requests(call: &CallEdge<'_>) -> Vec<u64> {
     call.traffic.counts(|counts| counts.requests)
 }
 
-fn is_idle(call: &ObservedCall<'_>) -> bool {
+fn is_idle(call: &CallEdge<'_>) -> bool {
     total(last(&requests(call), 2)) == 0
 }
 
@@ -104,11 +104,7 @@ struct Diversion {
 }
 
 /// Detects that the events in `instead` have replaced the requests of `served`.
-fn diversion(
-    graph: &CallGraph<'_>,
-    served: &ObservedCall<'_>,
-    instead: &[u64],
-) -> Option<Diversion> {
+fn diversion(graph: &CallGraph<'_>, served: &CallEdge<'_>, instead: &[u64]) -> Option<Diversion> {
     let steps = requests(served).into_iter().zip(instead);
     let series =
         Vec::from_iter(steps.map(|(good, bad)| Sample::new(*bad, good.saturating_add(*bad))));
@@ -132,7 +128,7 @@ fn diversion(
 }
 
 /// Returns a suffix such as ` for web`, or an empty string if `served` covers all services of the gateway.
-fn for_service(served: &ObservedCall<'_>) -> String {
+fn for_service(served: &CallEdge<'_>) -> String {
     match served.destination {
         "" => String::new(),
         service => format!(" for {service}"),
@@ -142,7 +138,7 @@ fn for_service(served: &ObservedCall<'_>) -> String {
 /// Returns a representative recent request of `call` that failed with `reason`.
 fn typical_record<'a>(
     graph: &CallGraph<'a>,
-    call: &ObservedCall<'a>,
+    call: &CallEdge<'a>,
     reason: &str,
 ) -> Option<&'a v1::ObservedRequest> {
     let records = || {
@@ -165,7 +161,7 @@ fn typical_record<'a>(
 
 fn changes<'a>(
     graph: &CallGraph<'a>,
-    served: &ObservedCall<'_>,
+    served: &CallEdge<'_>,
     onset: Option<usize>,
 ) -> Vec<&'a CatalogChange> {
     onset
@@ -177,7 +173,7 @@ fn changes<'a>(
 fn finding(
     graph: &CallGraph<'_>,
     check_id: &'static str,
-    served: &ObservedCall<'_>,
+    served: &CallEdge<'_>,
     onset: Option<usize>,
 ) -> TrafficFinding {
     let changes = changes(graph, served, onset);
@@ -230,7 +226,7 @@ impl TrafficFinding {
     }
 }
 
-fn handshakes(graph: &CallGraph<'_>, served: &ObservedCall<'_>) -> Option<TrafficFinding> {
+fn handshakes(graph: &CallGraph<'_>, served: &CallEdge<'_>) -> Option<TrafficFinding> {
     let gateway = served.source;
     let (_, clients) = graph
         .calls_to(gateway)
@@ -304,18 +300,27 @@ fn handshake_remedy(gateway: &str, reason: &str, example: &str) -> String {
     }
 }
 
-fn gateway_responses(graph: &CallGraph<'_>, served: &ObservedCall<'_>) -> Option<TrafficFinding> {
+fn gateway_responses(graph: &CallGraph<'_>, served: &CallEdge<'_>) -> Option<TrafficFinding> {
     let gateway = served.source;
     let (_, unrouted) = graph
         .calls_from(gateway)
         .find(|(_, call)| call.destination == UNKNOWN_DESTINATION)?;
     let refusal = GATEWAY_RESPONSE_REASONS.iter().find_map(|reason| {
-        let found = diversion(graph, served, &unrouted.traffic.counts(|counts| counts.with_reason(reason)))?;
+        let found = diversion(
+            graph,
+            served,
+            &unrouted.traffic.counts(|counts| counts.with_reason(reason)),
+        )?;
         let answer = match typical_record(graph, unrouted, reason) {
-            Some(record) if record.status > 0 => format!("status {}: {}", record.status, record.detail),
+            Some(record) if record.status > 0 => {
+                format!("status {}: {}", record.status, record.detail)
+            }
             _ => format!("an error ({reason})"),
         };
-        let remedy = format!("compare the host names and paths of the routes of {gateway} with those that clients use");
+        let remedy = format!(
+            "compare the host names and paths of the routes of {gateway} \
+             with those that clients use"
+        );
         Some((found, answer, remedy))
     });
     let (found, answer, remedy) = refusal.or_else(|| {
@@ -351,7 +356,7 @@ fn gateway_responses(graph: &CallGraph<'_>, served: &ObservedCall<'_>) -> Option
 }
 
 /// Detects that a config change gave another route precedence over the route to the service, which still exists.
-fn taken_over(graph: &CallGraph<'_>, call: &ObservedCall<'_>) -> Option<TrafficFinding> {
+fn taken_over(graph: &CallGraph<'_>, call: &CallEdge<'_>) -> Option<TrafficFinding> {
     let gateway = call.source;
     let service = call.destination;
     if !is_idle(call) || !graph.is_expected(call) {
@@ -361,13 +366,29 @@ fn taken_over(graph: &CallGraph<'_>, call: &ObservedCall<'_>) -> Option<TrafficF
         .calls_from(gateway)
         .filter(|(_, other)| is_service(other.destination) && other.destination != service);
     others.find_map(|(_, other)| {
-        let found = diversion(graph, call, &requests(other)).filter(|found| found.affected.is_nearly_all_bad())?;
+        let found = diversion(graph, call, &requests(other))
+            .filter(|found| found.affected.is_nearly_all_bad())?;
         let onset = Some(found.shift.onset);
-        let change = changes(graph, call, onset).into_iter().find(|change| change.name.contains("-route/"))?;
-        let winner = if graph.shows(other.destination) { other.destination } else { "another service" };
-        let detail = format!("the gateway {gateway} now sends the requests for {service} to {winner}, whose route takes precedence");
-        let explain = || ShellCommand::new("weft explain call").arg(gateway).arg(service).into();
-        let mut finding = finding(graph, ROUTING, call, onset).with_texts(detail, review_command(change).unwrap_or_else(explain));
+        let change = changes(graph, call, onset)
+            .into_iter()
+            .find(|change| change.name.contains("-route/"))?;
+        let winner = if graph.shows(other.destination) {
+            other.destination
+        } else {
+            "another service"
+        };
+        let detail = format!(
+            "the gateway {gateway} now sends the requests for {service} to {winner}, \
+             whose route takes precedence"
+        );
+        let explain = || {
+            ShellCommand::new("weft explain call")
+                .arg(gateway)
+                .arg(service)
+                .into()
+        };
+        let mut finding = finding(graph, ROUTING, call, onset)
+            .with_texts(detail, review_command(change).unwrap_or_else(explain));
         // If the service's own route was edited, its requests may have been moved intentionally.
         finding.cause.is_outage = !change.before.contains(&format!("{service:?}"));
         Some(finding)

@@ -163,7 +163,7 @@ pub(super) struct InstanceSeries<'a> {
 
 /// The traffic from one service to another.
 #[derive(Default)]
-pub(super) struct ObservedCall<'a> {
+pub(super) struct CallEdge<'a> {
     pub(super) source: &'a str,
     pub(super) destination: &'a str,
     /// The traffic as the caller experiences it. Falls back to `inbound` if no proxy of the caller has reported.
@@ -199,7 +199,7 @@ pub(super) type CallId = usize;
 pub(super) struct CallGraph<'a> {
     pub(super) cluster: ClusterFacts<'a>,
     pub(super) timeline: Timeline,
-    pub(super) calls: Vec<ObservedCall<'a>>,
+    pub(super) calls: Vec<CallEdge<'a>>,
     outgoing: BTreeMap<&'a str, Vec<CallId>>,
     incoming: BTreeMap<&'a str, Vec<CallId>>,
     /// The running proxies of each service, with their nodes' reports.
@@ -254,7 +254,7 @@ impl<'a> CallGraph<'a> {
     pub(super) fn calls_from(
         &self,
         service: &str,
-    ) -> impl Iterator<Item = (CallId, &ObservedCall<'a>)> + use<'_, 'a> {
+    ) -> impl Iterator<Item = (CallId, &CallEdge<'a>)> + use<'_, 'a> {
         self.outgoing
             .get(service)
             .into_iter()
@@ -265,7 +265,7 @@ impl<'a> CallGraph<'a> {
     pub(super) fn calls_to(
         &self,
         service: &str,
-    ) -> impl Iterator<Item = (CallId, &ObservedCall<'a>)> + use<'_, 'a> {
+    ) -> impl Iterator<Item = (CallId, &CallEdge<'a>)> + use<'_, 'a> {
         self.incoming
             .get(service)
             .into_iter()
@@ -291,7 +291,7 @@ impl<'a> CallGraph<'a> {
     }
 
     /// Returns `true` if the caller is still running and, if it is a gateway, still has a route to the destination.
-    pub(super) fn is_expected(&self, call: &ObservedCall<'_>) -> bool {
+    pub(super) fn is_expected(&self, call: &CallEdge<'_>) -> bool {
         let is_destination =
             |upstream: &v1::ObservedUpstream| upstream.name.eq_ignore_ascii_case(call.destination);
         let mut proxies = self.proxies_of(call.source).iter();
@@ -342,17 +342,18 @@ impl<'a> CallGraph<'a> {
         !is_service(name) || (self.cluster.shows_service)(name)
     }
 
-    pub(super) fn shows_both_ends(&self, call: &ObservedCall<'_>) -> bool {
+    pub(super) fn shows_both_ends(&self, call: &CallEdge<'_>) -> bool {
         self.shows(call.source) && self.shows(call.destination)
     }
 }
 
-fn observed_calls<'a>(cluster: &ClusterFacts<'a>, timeline: Timeline) -> Vec<ObservedCall<'a>> {
+fn observed_calls<'a>(cluster: &ClusterFacts<'a>, timeline: Timeline) -> Vec<CallEdge<'a>> {
     let observations = cluster.observations;
     let is_readable = |name: &str| is_service(name) && (cluster.shows_service)(name);
-    let mut calls: BTreeMap<(&str, &str), ObservedCall<'a>> = BTreeMap::new();
+    let mut calls: BTreeMap<(&str, &str), CallEdge<'a>> = BTreeMap::new();
     for series in &observations.calls {
-        let (source, destination) = (series.source.as_str(), series.destination.as_str());
+        let source = series.source.as_str();
+        let destination = series.destination.as_str();
         if source.is_empty()
             || destination.is_empty()
             || !(is_readable(source) || is_readable(destination))
@@ -361,10 +362,10 @@ fn observed_calls<'a>(cluster: &ClusterFacts<'a>, timeline: Timeline) -> Vec<Obs
         }
         let call = calls
             .entry((source, destination))
-            .or_insert_with(|| ObservedCall {
+            .or_insert_with(|| CallEdge {
                 source,
                 destination,
-                ..ObservedCall::default()
+                ..CallEdge::default()
             });
         let side = if series.outbound {
             &mut call.traffic

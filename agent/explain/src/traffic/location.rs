@@ -5,7 +5,7 @@ use std::ops::Range;
 use weft_proto::v1;
 
 use super::comparison::{Outlier, Sample, outlier};
-use super::graph::{CallGraph, INSTANCE_STEPS, InstanceSeries, ObservedCall, STEPS};
+use super::graph::{CallEdge, CallGraph, INSTANCE_STEPS, InstanceSeries, STEPS};
 use super::signal::{Signal, operations};
 use super::symptom::{Symptom, SymptomKind};
 
@@ -14,13 +14,13 @@ const LISTED_SHARE_MIN: f64 = 0.8;
 
 /// A part of a service's instances.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum InstanceGroup<'a> {
+pub(super) enum ComparedGroup<'a> {
     Instance(&'a v1::CallSeries),
     Version(&'a str),
     Node(&'a str),
 }
 
-impl<'a> InstanceGroup<'a> {
+impl<'a> ComparedGroup<'a> {
     pub(super) fn node(self) -> Option<&'a str> {
         match self {
             Self::Instance(instance) => Some(&instance.node),
@@ -40,20 +40,16 @@ impl<'a> InstanceGroup<'a> {
 
 /// The parts of a call that show a symptom, while the other parts do not.
 #[derive(Default)]
-pub(super) struct Location<'a> {
-    pub(super) instances: Option<Outlier<InstanceGroup<'a>>>,
-    pub(super) callers: Option<Outlier<InstanceGroup<'a>>>,
+pub(super) struct SymptomLocation<'a> {
+    pub(super) instances: Option<Outlier<ComparedGroup<'a>>>,
+    pub(super) callers: Option<Outlier<ComparedGroup<'a>>>,
     pub(super) route: Option<Outlier<String>>,
     /// What the destination's proxies measured, if only the caller's proxies see the delay.
     pub(super) unaffected_inbound: Option<Sample>,
 }
 
-impl<'a> Location<'a> {
-    pub(super) fn of(
-        graph: &CallGraph<'a>,
-        call: &ObservedCall<'a>,
-        symptom: &Symptom<'a>,
-    ) -> Self {
+impl<'a> SymptomLocation<'a> {
+    pub(super) fn of(graph: &CallGraph<'a>, call: &CallEdge<'a>, symptom: &Symptom<'a>) -> Self {
         if matches!(symptom.kind, SymptomKind::Stopped | SymptomKind::Responses) {
             return Self::default();
         }
@@ -118,8 +114,8 @@ fn faulty_group<'a>(
     signal: Signal,
     steps: &Range<usize>,
     usual: f64,
-) -> Option<Outlier<InstanceGroup<'a>>> {
-    let by = |key: fn(&'a v1::CallSeries) -> &'a str, group: fn(&'a str) -> InstanceGroup<'a>| {
+) -> Option<Outlier<ComparedGroup<'a>>> {
+    let by = |key: fn(&'a v1::CallSeries) -> &'a str, group: fn(&'a str) -> ComparedGroup<'a>| {
         let samples = instances
             .iter()
             .map(|one| (key(one.about), one.series.sample(signal, steps.clone())));
@@ -129,13 +125,13 @@ fn faulty_group<'a>(
     let (key, own, others) = faulty_instance(instances, signal, steps.clone(), usual)
         .map(|found| {
             (
-                InstanceGroup::Instance(found.key.about),
+                ComparedGroup::Instance(found.key.about),
                 found.own,
                 found.others,
             )
         })
-        .or_else(|| by(|about| &about.version, InstanceGroup::Version))
-        .or_else(|| by(|about| &about.node, InstanceGroup::Node))?;
+        .or_else(|| by(|about| &about.version, ComparedGroup::Version))
+        .or_else(|| by(|about| &about.node, ComparedGroup::Node))?;
     Some(Outlier { key, own, others })
 }
 
@@ -167,7 +163,7 @@ pub(super) fn is_comparable(
 /// Returns the destination's view of a delay, if that view is complete and shows almost none of the delay.
 fn unaffected_inbound(
     graph: &CallGraph<'_>,
-    call: &ObservedCall<'_>,
+    call: &CallEdge<'_>,
     symptom: &Symptom<'_>,
     steps: &Range<usize>,
 ) -> Option<Sample> {

@@ -8,7 +8,7 @@ use weft_proto::traffic_names::is_service;
 
 use super::comparison::{BASELINE_STEPS, Comparison, Sample, Shift, baseline, last, sum};
 use super::failures::{RecentFailures, Rejections};
-use super::graph::{CallGraph, ObservedCall, RecordedFailure, STEPS};
+use super::graph::{CallEdge, CallGraph, RecordedFailure, STEPS};
 use super::location::{faulty_instance, is_comparable};
 use super::signal::{CLIENT_GONE, Signal, mean_micros, operations};
 
@@ -64,7 +64,7 @@ impl SymptomKind {
             Self::Refused => "calls.refused",
             Self::Retried => "calls.retried",
             Self::Responses => "calls.responses",
-            Self::Stopped => "calls.stopped",
+            Self::Stopped => crate::traffic_finding::STOPPED_CHECK_ID,
         }
     }
 }
@@ -87,7 +87,7 @@ pub(super) struct Symptom<'a> {
 
 impl<'a> Symptom<'a> {
     /// Returns the most severe symptom of `call`.
-    pub(super) fn find(graph: &CallGraph<'a>, call: &ObservedCall<'a>) -> Option<Self> {
+    pub(super) fn find(graph: &CallGraph<'a>, call: &CallEdge<'a>) -> Option<Self> {
         let recent = RecentFailures::of(graph, call);
         let exact = |kind, affected: Sample, record| Self {
             onset: failure_onset(call),
@@ -104,7 +104,7 @@ impl<'a> Symptom<'a> {
             });
         }
         let is_compared = is_service(call.destination);
-        let compared = |find: fn(&CallGraph<'a>, &ObservedCall<'a>) -> Option<Self>| {
+        let compared = |find: fn(&CallGraph<'a>, &CallEdge<'a>) -> Option<Self>| {
             is_compared.then(|| find(graph, call)).flatten()
         };
         compared(changed_since_baseline)
@@ -147,7 +147,7 @@ impl<'a> Symptom<'a> {
 
     /// Builds the symptom for a shift of `signal` in `series`.
     pub(super) fn of_shift(
-        call: &ObservedCall<'a>,
+        call: &CallEdge<'a>,
         signal: Signal,
         shift: Shift,
         series: &[Sample],
@@ -161,7 +161,7 @@ impl<'a> Symptom<'a> {
     }
 
     fn of_signal(
-        call: &ObservedCall<'a>,
+        call: &CallEdge<'a>,
         signal: Signal,
         affected: Sample,
         steps: Range<usize>,
@@ -219,18 +219,18 @@ impl<'a> Symptom<'a> {
     }
 
     /// Returns the steps before the symptom began.
-    pub(super) fn baseline(&self, call: &ObservedCall<'_>) -> Option<Range<usize>> {
+    pub(super) fn baseline(&self, call: &CallEdge<'_>) -> Option<Range<usize>> {
         self.onset.map(|onset| baseline(&activity(call), onset))
     }
 }
 
-pub(super) fn activity(call: &ObservedCall<'_>) -> Vec<Sample> {
+pub(super) fn activity(call: &CallEdge<'_>) -> Vec<Sample> {
     call.traffic
         .by_step(|counts| Sample::new(0, operations(counts)))
 }
 
 /// Returns `true` if the call has recent traffic, but too little to notice if a large part of it went wrong.
-pub(super) fn lacks_data(graph: &CallGraph<'_>, call: &ObservedCall<'_>) -> bool {
+pub(super) fn lacks_data(graph: &CallGraph<'_>, call: &CallEdge<'_>) -> bool {
     let series = activity(call);
     let shift = Shift::at(&series, graph.timeline.last(SIBLING_SECONDS).start);
     let half_bad = Sample::new(shift.since.total / 2, shift.since.total);
@@ -238,7 +238,7 @@ pub(super) fn lacks_data(graph: &CallGraph<'_>, call: &ObservedCall<'_>) -> bool
 }
 
 /// Returns the step in which the failures began, if the call worked before.
-fn failure_onset(call: &ObservedCall<'_>) -> Option<usize> {
+fn failure_onset(call: &CallEdge<'_>) -> Option<usize> {
     let series = call.traffic.samples(Signal::Failed);
     Shift::find(&series).map(|shift| shift.onset).or_else(|| {
         // Too few requests have failed for a comparison, but the proxies recorded each failure.
@@ -254,7 +254,7 @@ fn failure_onset(call: &ObservedCall<'_>) -> Option<usize> {
 }
 
 /// Returns `false` if `signal` says nothing about a call whose usual traffic is in the steps `before`.
-pub(super) fn is_meaningful(call: &ObservedCall<'_>, signal: Signal, before: Range<usize>) -> bool {
+pub(super) fn is_meaningful(call: &CallEdge<'_>, signal: Signal, before: Range<usize>) -> bool {
     let usual = call.traffic.sum(before);
     match signal {
         // If both sides close at the same moment, the side that is seen first depends on the machine's load.
@@ -268,10 +268,7 @@ pub(super) fn is_meaningful(call: &ObservedCall<'_>, signal: Signal, before: Ran
 }
 
 /// Compares the call's current traffic with its earlier traffic.
-fn changed_since_baseline<'a>(
-    graph: &CallGraph<'a>,
-    call: &ObservedCall<'a>,
-) -> Option<Symptom<'a>> {
+fn changed_since_baseline<'a>(graph: &CallGraph<'a>, call: &CallEdge<'a>) -> Option<Symptom<'a>> {
     let slow = SLOW_LEVELS.map(|(micros, ..)| Signal::Slow(micros));
     let signals = [Signal::Rejected, Signal::Closed]
         .into_iter()
@@ -303,10 +300,7 @@ fn changed_since_baseline<'a>(
 
 /// Detects that all requests are rejected since a catalog change, which is evidence enough even if there were only a few
 /// successes before.
-fn rejected_after_change<'a>(
-    graph: &CallGraph<'a>,
-    call: &ObservedCall<'a>,
-) -> Option<Symptom<'a>> {
+fn rejected_after_change<'a>(graph: &CallGraph<'a>, call: &CallEdge<'a>) -> Option<Symptom<'a>> {
     let series = call.traffic.samples(Signal::Rejected);
     let shift = super::changes::outage_after_change(graph, call, &series)?;
     Some(Symptom::of_shift(call, Signal::Rejected, shift, &series))
@@ -337,7 +331,7 @@ pub(super) fn lasting_shift(
 }
 
 /// Compares each route with its own earlier traffic, because a rare route disappears in the call's totals.
-fn changed_in_one_route<'a>(graph: &CallGraph<'a>, call: &ObservedCall<'a>) -> Option<Symptom<'a>> {
+fn changed_in_one_route<'a>(graph: &CallGraph<'a>, call: &CallEdge<'a>) -> Option<Symptom<'a>> {
     let recent = call.inbound.within(graph.timeline.last(SHIFT_SECONDS));
     let routes: BTreeSet<&String> = recent.flat_map(|counts| counts.routes.keys()).collect();
     let signals = [
@@ -373,10 +367,7 @@ fn changed_in_one_route<'a>(graph: &CallGraph<'a>, call: &ObservedCall<'a>) -> O
 }
 
 /// Compares each instance with its siblings, which needs no baseline and also finds a fault that retries hide.
-fn differs_from_siblings<'a>(
-    graph: &CallGraph<'a>,
-    call: &ObservedCall<'a>,
-) -> Option<Symptom<'a>> {
+fn differs_from_siblings<'a>(graph: &CallGraph<'a>, call: &CallEdge<'a>) -> Option<Symptom<'a>> {
     let timeline = graph.timeline;
     let steps = STEPS - timeline.steps_in(SIBLING_SECONDS + SHIFT_SECONDS)..STEPS;
     let signals = [
@@ -429,13 +420,13 @@ pub(super) fn stop_of(counts: &[u64]) -> Option<(usize, f64)> {
     (is_unusual && steady >= STEADY_STEPS).then_some((onset, rate))
 }
 
-fn stopped<'a>(graph: &CallGraph<'a>, call: &ObservedCall<'a>) -> Option<Symptom<'a>> {
+fn stopped<'a>(graph: &CallGraph<'a>, call: &CallEdge<'a>) -> Option<Symptom<'a>> {
     let counts = call.traffic.counts(operations);
     let (onset, rate) = stop_of(&counts)?;
     let began = counts.iter().position(|count| *count > 0)?;
     let is_job = began > graph.first_observed_step(call.source) + START_STEPS_MAX
         && onset - began < JOB_STEPS_MAX;
-    let ended_then = |other: &ObservedCall<'_>| {
+    let ended_then = |other: &CallEdge<'_>| {
         let failed = other.traffic.samples(Signal::Failed);
         let rejected = other.traffic.samples(Signal::Rejected);
         let last_success = (0..STEPS).rfind(|step| failed[*step].good() > rejected[*step].bad);

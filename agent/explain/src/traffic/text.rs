@@ -9,8 +9,8 @@ use weft_proto::v1;
 
 use super::comparison::Sample;
 use super::dependencies::size_change;
-use super::graph::{CallGraph, ObservedCall};
-use super::location::InstanceGroup;
+use super::graph::{CallEdge, CallGraph};
+use super::location::ComparedGroup;
 use super::signal::{Signal, latencies, mean_micros, uses_http};
 use super::symptom::{Symptom, SymptomKind};
 use crate::failure_cause::failure_cause;
@@ -74,7 +74,7 @@ impl CallGraph<'_> {
     }
 
     /// Formats a call, such as `web to db`.
-    pub(super) fn describe(&self, call: &ObservedCall<'_>) -> String {
+    pub(super) fn describe(&self, call: &CallEdge<'_>) -> String {
         if call.destination == UNKNOWN_DESTINATION && self.is_gateway(call.source) {
             return format!("{} to a route without a service", self.name(call.source));
         }
@@ -94,12 +94,13 @@ impl CallGraph<'_> {
     /// Describes a symptom in one sentence, without a conclusion about its cause.
     pub(super) fn describe_symptom(
         &self,
-        call: &ObservedCall<'_>,
+        call: &CallEdge<'_>,
         symptom: &Symptom<'_>,
         names_route: bool,
     ) -> String {
         let names = self.describe(call);
-        let (source, destination) = (self.name(call.source), self.name(call.destination));
+        let source = self.name(call.source);
+        let destination = self.name(call.destination);
         let counts = call.traffic.sum(symptom.steps(self));
         let share = share(symptom.affected);
         let route = symptom
@@ -174,8 +175,9 @@ impl CallGraph<'_> {
         }
     }
 
-    fn describe_stop(&self, call: &ObservedCall<'_>, symptom: &Symptom<'_>) -> String {
-        let (source, destination) = (self.name(call.source), self.name(call.destination));
+    fn describe_stop(&self, call: &CallEdge<'_>, symptom: &Symptom<'_>) -> String {
+        let source = self.name(call.source);
+        let destination = self.name(call.destination);
         let ago = self.ago(
             self.timeline
                 .begin_millis(symptom.onset.unwrap_or_default()),
@@ -191,7 +193,7 @@ impl CallGraph<'_> {
     }
 
     /// Returns a suffix with the cause that a proxy recorded. The record's details can name both services.
-    fn recorded_cause(&self, call: &ObservedCall<'_>, symptom: &Symptom<'_>) -> Option<String> {
+    fn recorded_cause(&self, call: &CallEdge<'_>, symptom: &Symptom<'_>) -> Option<String> {
         let request = symptom.record?.request;
         match &*request.reason {
             reason if !reason.is_empty() && !self.shows_both_ends(call) => {
@@ -204,7 +206,7 @@ impl CallGraph<'_> {
     }
 
     /// Returns the sentences with a symptom's figures before and after its onset.
-    pub(super) fn figures(&self, call: &ObservedCall<'_>, symptom: &Symptom<'_>) -> Vec<String> {
+    pub(super) fn figures(&self, call: &CallEdge<'_>, symptom: &Symptom<'_>) -> Vec<String> {
         let names = self.describe(call);
         let since = call.traffic.sum(symptom.steps(self));
         let before = symptom.baseline(call).map(|steps| call.traffic.sum(steps));
@@ -275,16 +277,16 @@ impl CallGraph<'_> {
 }
 
 /// Describes a group of the instances of `service`.
-pub(super) fn group_name(group: InstanceGroup<'_>, service: &str) -> String {
+pub(super) fn group_name(group: ComparedGroup<'_>, service: &str) -> String {
     match group {
-        InstanceGroup::Instance(one) if one.version.is_empty() => {
+        ComparedGroup::Instance(one) if one.version.is_empty() => {
             format!("{} on {}", one.instance, one.node)
         }
-        InstanceGroup::Instance(one) => {
+        ComparedGroup::Instance(one) => {
             format!("{} on {} (version {})", one.instance, one.node, one.version)
         }
-        InstanceGroup::Version(version) => format!("version {version} of {service}"),
-        InstanceGroup::Node(node) => format!("{service} on the node {node}"),
+        ComparedGroup::Version(version) => format!("version {version} of {service}"),
+        ComparedGroup::Node(node) => format!("{service} on the node {node}"),
     }
 }
 

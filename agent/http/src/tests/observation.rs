@@ -47,14 +47,17 @@ fn calls(
 
 /// Path of a traffic query for the window that ends with time step 103.
 const WINDOW: &str = "/v1/internal/ui/traffic?until=1560000";
+/// A time shortly after that window.
+const NOW_MILLIS: u64 = 1_570_000;
 
 #[tokio::test]
 async fn traffic_is_grouped_by_service_pair_and_time_step() {
-    let world = World::start().await;
+    let world = World::at(NOW_MILLIS, None).await;
     let empty = world.get(WINDOW).await.json();
     assert_eq!(
         empty,
         json!({"FromMillis": 1_500_000, "UntilMillis": 1_560_000, "StepSeconds": 15, "Steps": 4, "Calls": [], "Clients": [],
+            "RetainedSinceMillis": 0, "Covered": [true, true, true, true],
             "Nodes": {"Expected": 0, "Reported": 0, "Missing": []}, "Unreachable": []})
     );
     {
@@ -95,10 +98,36 @@ async fn traffic_is_grouped_by_service_pair_and_time_step() {
 }
 
 #[tokio::test]
+async fn time_before_the_history_is_an_error_that_states_the_range() {
+    let world = World::at(36_000_000, None).await;
+    let history = v1::NodeHistory {
+        oldest_millis: 18_000_000,
+        ..Default::default()
+    };
+    world.observer.report(vec![v1::NodeReport {
+        history: Some(history),
+        ..report("n2")
+    }]);
+    world.observer.found.lock().reply.now_millis = 36_000_000;
+    for path in ["traffic?until=3600000", "anomalies?at=3600000"] {
+        let answer = world.get(&format!("/v1/internal/ui/{path}")).await;
+        assert_eq!(
+            (answer.status, answer.header("X-Weft-Reason")),
+            (400, "history.out_of_range"),
+            "{path}"
+        );
+        let range = "reaches from 1970-01-01T05:00:00Z to 1970-01-01T10:00:00Z";
+        assert!(answer.text().contains(range), "{}", answer.text());
+    }
+    world.stop().await;
+}
+
+#[tokio::test]
 async fn invalid_parameters_are_rejected() {
     let world = World::start().await;
     for (path, named) in [
-        ("traffic?window=16m", "15 minutes"),
+        ("traffic?window=25h", "24 hours"),
+        ("traffic?by=zone", "service or instance"),
         ("traffic?window=1", "window"),
         ("traffic?until=now", "until"),
         ("calls?since=-1", "since"),
@@ -124,7 +153,7 @@ async fn invalid_parameters_are_rejected() {
 
 #[tokio::test]
 async fn unreadable_service_names_are_redacted() {
-    let world = World::with_acls(DENY).await;
+    let world = World::at(NOW_MILLIS, Some(DENY)).await;
     world.tokens.grant("root", ROOT);
     world
         .tokens

@@ -3,16 +3,33 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 use weft_acl::AccessControl;
 use weft_catalog::acl::AclDefaults;
+use weft_proto::clock::{Clock, SystemClock};
+use weft_proto::ids::UnixMillis;
 
 use super::tokens::{TestAuditLog, TestTokens};
 use crate::test_doubles::{TestBackend, TestCluster, TestObserver, deps};
 use crate::{HttpApiConfig, HttpServer, HttpStartError, ListenAddress};
+
+/// A clock whose wall time does not advance.
+#[derive(Debug)]
+struct FixedWallClock(UnixMillis, SystemClock);
+
+impl Clock for FixedWallClock {
+    fn monotonic(&self) -> Duration {
+        self.1.monotonic()
+    }
+
+    fn wall(&self) -> UnixMillis {
+        self.0
+    }
+}
 
 /// The API and its dependencies.
 pub(crate) struct World {
@@ -52,19 +69,26 @@ impl World {
 
     /// Starts the API with ACLs and an audit log. The anonymous token has no rules.
     pub(crate) async fn with_acls(defaults: AclDefaults) -> Self {
-        let world = Self::open(loopback(), Some(defaults)).await.unwrap();
+        let world = Self::open(loopback(), Some(defaults), None).await.unwrap();
         world.tokens.grant("", "");
         world
     }
 
+    /// Starts the API with a wall clock that stands at `wall_millis`. ACLs are disabled if `acls` is `None`.
+    pub(crate) async fn at(wall_millis: u64, acls: Option<AclDefaults>) -> Self {
+        let clock = FixedWallClock(UnixMillis(wall_millis), SystemClock::new());
+        Self::open(loopback(), acls, Some(clock)).await.unwrap()
+    }
+
     pub(crate) async fn try_with(config: HttpApiConfig) -> Result<Self, HttpStartError> {
-        Self::open(config, None).await
+        Self::open(config, None, None).await
     }
 
     /// Starts the API. ACLs are disabled if `acls` is `None`.
     async fn open(
         config: HttpApiConfig,
         acls: Option<AclDefaults>,
+        clock: Option<FixedWallClock>,
     ) -> Result<Self, HttpStartError> {
         let backend = Arc::new(TestBackend::new());
         let cluster = Arc::new(TestCluster::default());
@@ -73,6 +97,9 @@ impl World {
         let observer = Arc::<TestObserver>::default();
         let mut deps = deps(&backend, &cluster);
         deps.observer = Some(observer.clone());
+        if let Some(clock) = clock {
+            deps.clock = Arc::new(clock);
+        }
         if let Some(defaults) = acls {
             deps.access = tokens.access(defaults, deps.clock.clone());
             deps.audit = Some(audit.clone());

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use prost::Message as _;
+use weft_proto::duration_histogram::bucket_counts;
 use weft_proto::v1;
 
 use super::{
@@ -106,8 +107,8 @@ impl From<control::MetricsMessage> for ProxyMetrics {
     fn from(message: control::MetricsMessage) -> Self {
         let pairs = message.pairs.into_iter().map(|row| {
             let requests = RequestMetrics {
-                classes: histogram(&row.requests),
-                durations: histogram(&row.request_durations),
+                classes: bucket_counts(&row.requests),
+                durations: bucket_counts(&row.request_durations),
                 duration_sum: row.request_duration_sum,
             };
             let pair = ServicePair {
@@ -135,7 +136,7 @@ impl From<control::MetricsMessage> for ProxyMetrics {
                 closed: row.closed,
                 request_bytes: row.request_bytes,
                 response_bytes: row.response_bytes,
-                durations: histogram(&row.durations),
+                durations: bucket_counts(&row.durations),
                 duration_sum: row.duration_sum,
                 exchanges: row.exchanges.unwrap_or_default().into(),
                 requests,
@@ -178,9 +179,4 @@ impl From<control::MetricsMessage> for ProxyMetrics {
         metrics.outside = outside_calls(message.outside);
         metrics
     }
-}
-
-/// Converts histogram counts from a different version of weft, which may use more or fewer buckets.
-pub(crate) fn histogram<const N: usize>(counts: &[u64]) -> [u64; N] {
-    std::array::from_fn(|at| counts.get(at).copied().unwrap_or_default())
 }

@@ -6,9 +6,19 @@ use weft_proto::v1;
 use super::site::{ALWAYS, BEFORE, SINCE, STEP_MILLIS, TestSite, http, tcp};
 use crate::traffic::is_occasional;
 
+fn usual() -> TestSite {
+    TestSite::changing(&[])
+}
+
+#[track_caller]
+fn assert_no_findings<const N: usize>(events: [(&str, TestSite); N]) {
+    for (event, site) in events {
+        assert_eq!(site.evaluation().findings, [], "{event}");
+    }
+}
+
 #[test]
-fn harmless_events_produce_no_finding() {
-    let usual = || TestSite::changing(&[]);
+fn deployments_spikes_and_jobs_produce_no_finding() {
     let mut short_job = usual().with(
         BEFORE.end - 3..BEFORE.end + 1,
         &[http("job", "orders-1").times(300)],
@@ -35,8 +45,7 @@ fn harmless_events_produce_no_finding() {
     ];
     let cold = http("web", "orders-3").taking(1_500);
     let export = |to| http("web", to).times(10).taking(8_000).route("GET /export");
-    let streaming = tcp("job", "db").with_one_way_messages();
-    for (event, site) in [
+    assert_no_findings([
         ("nothing", usual()),
         (
             "a traffic spike",
@@ -70,6 +79,14 @@ fn harmless_events_produce_no_finding() {
         ),
         ("a batch job has ended", short_job),
         ("a job has exited", finished_job),
+        ("a route to a new service", moved),
+    ]);
+}
+
+#[test]
+fn unusual_clients_and_protocols_produce_no_finding() {
+    let streaming = tcp("job", "db").with_one_way_messages();
+    assert_no_findings([
         (
             "a crawler",
             usual().with(
@@ -135,10 +152,7 @@ fn harmless_events_produce_no_finding() {
                 )
                 .with_entry("http-route/shop"),
         ),
-        ("a route to a new service", moved),
-    ] {
-        assert_eq!(site.evaluation().findings, [], "{event}");
-    }
+    ]);
 }
 
 #[test]

@@ -462,7 +462,10 @@ fn catalog() -> Catalog {
     let services = INSTANCES.into_iter().flat_map(|(id, node, _)| {
         let name = service_of(id);
         let upstreams = serde_json::json!([{"DestinationName": "orders", "LocalBindPort": 5000}]);
-        let proxy = serde_json::json!({"DestinationServiceName": name, "DestinationServiceID": id, "LocalServicePort": 80, "Upstreams": upstreams});
+        let proxy = serde_json::json!({
+            "DestinationServiceName": name, "DestinationServiceID": id,
+            "LocalServicePort": 80, "Upstreams": upstreams,
+        });
         let service = v1::Service {
             id: id.to_owned(),
             name: name.to_owned(),

@@ -97,7 +97,7 @@ async fn proxies_match_api_type() {
 
 #[tokio::test]
 async fn traffic_matches_api_type() {
-    let world = World::start().await;
+    let world = World::at(1_570_000, None).await;
     let counts = v1::CallCounts {
         requests: 9,
         failures: 3,

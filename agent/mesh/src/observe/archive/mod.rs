@@ -115,7 +115,7 @@ impl TrafficArchive {
             .until_step
             .min(query.from_step.saturating_add(HISTORY_STEPS_MAX - 1));
         let mut steps = Vec::new();
-        let mut segments = SegmentReader::new(&*self.storage);
+        let mut segments = HistorySegmentReader::new(&*self.storage);
         for (tier, number) in tier
             .into_iter()
             .flat_map(|tier| (query.from_step..=last).map(move |number| (tier, number)))
@@ -178,7 +178,7 @@ impl TrafficArchive {
     /// Returns `None` if nothing was recorded in that time.
     fn sum(
         &self,
-        segments: &mut SegmentReader<'_>,
+        segments: &mut HistorySegmentReader<'_>,
         step_seconds: u64,
         range: RangeInclusive<u64>,
     ) -> Option<StepSum> {
@@ -215,7 +215,7 @@ impl TrafficArchive {
             .collect();
         for number in missing {
             let sum = self.sum(
-                &mut SegmentReader::new(&*self.storage),
+                &mut HistorySegmentReader::new(&*self.storage),
                 tier.step_seconds,
                 number..=number,
             );
@@ -385,12 +385,12 @@ impl SegmentId {
 }
 
 /// Reads steps, and keeps the last segment because consecutive steps are usually in the same segment.
-struct SegmentReader<'a> {
+struct HistorySegmentReader<'a> {
     storage: &'a dyn SegmentStorage,
     last: Option<(SegmentId, Vec<u8>)>,
 }
 
-impl<'a> SegmentReader<'a> {
+impl<'a> HistorySegmentReader<'a> {
     const fn new(storage: &'a dyn SegmentStorage) -> Self {
         Self {
             storage,

@@ -77,10 +77,8 @@ pub(super) async fn past(
     }));
     let mut seen = std::collections::BTreeSet::new();
     steps.retain(|step| seen.insert(*step));
-    let (first, last) = (
-        seen.first().copied().unwrap_or(at),
-        seen.last().copied().unwrap_or(at),
-    );
+    let first = seen.first().copied().unwrap_or(at);
+    let last = seen.last().copied().unwrap_or(at);
     let request = v1::ObserveRequest {
         history: Some(v1::HistoryQuery {
             details: true,

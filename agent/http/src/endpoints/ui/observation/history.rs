@@ -42,17 +42,17 @@ pub(super) fn retained_since(reply: &v1::ObserveReply) -> Option<u64> {
 pub(super) fn require_retained(reply: &v1::ObserveReply, at_millis: u64) -> Result<(), ApiError> {
     let range = match retained_since(reply) {
         Some(since) if (since..=reply.now_millis).contains(&at_millis) => return Ok(()),
-        Some(since) => format!("the traffic history reaches from {} to {}", timestamp(since), timestamp(reply.now_millis)),
-        None => "no agent has a traffic history yet; agents of version 0.3 or later record it while they run a proxy".to_owned(),
+        Some(since) => format!(
+            "the traffic history reaches from {} to {}",
+            timestamp(since),
+            timestamp(reply.now_millis)
+        ),
+        None => "no agent has a traffic history yet; \
+                 agents of version 0.3 or later record it while they run a proxy"
+            .to_owned(),
     };
-    Err(out_of_range(format!(
-        "there is no traffic for {}: {range}",
-        timestamp(at_millis)
-    )))
-}
-
-pub(super) fn out_of_range(text: String) -> ApiError {
-    ApiError::bad_request("history.out_of_range", text)
+    let text = format!("there is no traffic for {}: {range}", timestamp(at_millis));
+    Err(ApiError::bad_request("history.out_of_range", text))
 }
 
 fn timestamp(millis: u64) -> String {

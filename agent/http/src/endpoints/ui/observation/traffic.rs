@@ -147,7 +147,7 @@ fn window(call: &ApiCall, now: u64) -> Result<TrafficWindow, ApiError> {
         }
     };
     if seconds > HISTORY_SECONDS {
-        return Err(history::out_of_range(
+        return Err(invalid(
             "window: traffic is kept for the last 24 hours".to_owned(),
         ));
     }
