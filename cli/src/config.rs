@@ -92,7 +92,7 @@ enum ConfigEntrySubcommand {
     ///
     /// Creates the entry if it does not exist. Field names are those that weft config read prints.
     #[command(
-        after_help = "Examples:\n  weft config set service-defaults/web Protocol=http LocalRequestTimeoutMs=60000\n  weft config set -wait=10s service-defaults/web -unset=LocalRequestTimeoutMs"
+        after_help = "Examples:\n  weft config set service-defaults/web Protocol=http LocalRequestTimeoutMs=60000\n  weft config set -wait=10s service-defaults/web Meta.team=shop"
     )]
     Set(ConfigSetArgs),
     /// Write config entries from files in HCL, JSON or YAML, or from standard input

@@ -7,7 +7,7 @@ use weft_catalog::InstanceHealth;
 use weft_config::definition::CONTAINER_META;
 use weft_proto::v1;
 
-use crate::explanation::{ExplainStep, Explanation};
+use crate::explanation::{ExplainStep, Explanation, StepVerdict};
 use crate::facts::ClusterFacts;
 use crate::instance_fault::{self, short_output};
 use crate::presence::ServicePresence;
@@ -60,30 +60,45 @@ pub fn explain_health(cluster: &ClusterFacts<'_>, service: &str) -> Explanation 
     Explanation::conclude(question, steps, true, success).with_evidence(evidence)
 }
 
-/// Returns the step and the evidence of a finding that health checks do not show, or that explains why they fail.
+/// Returns the step and the evidence of a finding that health checks do not show, or that explains why they fail. A
+/// finding about the service's own calls is only a warning, because its instances may be healthy.
 fn traffic_step(
     cluster: &ClusterFacts<'_>,
     service: &str,
 ) -> Option<(ExplainStep, v1::FindingEvidence)> {
-    cluster
-        .traffic_findings
-        .iter()
+    let is_service = |name: &str| name.eq_ignore_ascii_case(service);
+    let findings = || cluster.traffic_findings.iter();
+    let as_destination = findings()
         .filter(|finding| !finding.is_stop())
         .find_map(|finding| {
             let is_unhealthy = finding
                 .unhealthy_services
                 .iter()
-                .any(|name| name.eq_ignore_ascii_case(service));
+                .any(|name| is_service(name));
             // A failure that a proxy recorded concerns one call, and says nothing about the service that is called.
             let mut anomalies = finding
                 .anomalies()
                 .skip(finding.is_recorded_by_proxy.into());
-            let own = anomalies.find(|anomaly| anomaly.destination.eq_ignore_ascii_case(service));
+            let own = anomalies.find(|anomaly| is_service(&anomaly.destination));
             let anomaly = own.or(is_unhealthy.then_some(&finding.cause))?;
             let mut step = crate::traffic_step::step(finding, anomaly).partly(true);
             step.is_root_cause = is_unhealthy;
+            // The verdict has the severity that `weft check` gives the finding.
+            if !finding.is_outage() && !is_unhealthy {
+                step.verdict = StepVerdict::Warning;
+            }
+            Some((step, finding.evidence.clone()))
+        });
+    as_destination.or_else(|| {
+        findings().find_map(|finding| {
+            let anomaly = finding
+                .anomalies()
+                .find(|anomaly| is_service(&anomaly.source))?;
+            let mut step = crate::traffic_step::step(finding, anomaly).partly(true);
+            step.verdict = StepVerdict::Warning;
             Some((step, finding.evidence.clone()))
         })
+    })
 }
 
 fn is_container(service: &ServicePresence<'_>) -> bool {

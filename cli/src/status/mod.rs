@@ -32,7 +32,7 @@ const DEGRADED_FAILURE_RATE: f64 = 0.05;
 /// Show whether the cluster is healthy: servers, nodes, services, traffic and findings
 ///
 /// The cluster is unhealthy (exit code 1) if it has no leader, or if `weft check` finds a failure. It is degraded (0) if a
-/// server, a node or an instance is down, or if more than 5 % of a service's requests fail.
+/// server, a node or an instance is down, if calls have a finding, or if more than 5 % of a service's requests fail.
 /// If the token may not read a part, the result is unknown (8). A complete
 /// report needs read permission for operator, agents, nodes and services. Rates are those of the last minute;
 /// requests that an intention has denied count as denied, and not as failed.
@@ -312,6 +312,10 @@ impl StatusReport {
                 .iter()
                 .flatten()
                 .any(|service| service.summary.status >= ServiceCondition::Degraded)
+            || self.findings.iter().flatten().any(|finding| {
+                // Traffic may have stopped on purpose.
+                finding.id.starts_with("calls.") && finding.id != "calls.stopped"
+            })
             || self
                 .rates()
                 .any(|rates| rates.failures as f64 > DEGRADED_FAILURE_RATE * rates.requests as f64);

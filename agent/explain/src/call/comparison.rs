@@ -34,6 +34,12 @@ pub(super) fn add_steps(
     steps.splice(..0, failed_handshake(case));
     let (finding, anomaly) = found?;
     let is_own = *anomaly == finding.cause;
+    for step in steps.iter_mut().filter(|step| step.kind == ANSWER.id) {
+        step.text = step.text.replace(super::failure::UNKNOWN_CAUSE, "");
+        if step.verdict == StepVerdict::Ok && anomaly.check_id == "calls.failing" {
+            step.verdict = StepVerdict::Warning;
+        }
+    }
     if let Some(limit) = finding.limit.as_ref().filter(|_| is_own) {
         super::answer::show_limit(steps, limit);
     }

@@ -21,6 +21,9 @@ use crate::step_kind::{
 
 /// Minimum time that a client must wait before its disconnect counts as evidence of a slow application.
 const SLOW_MICROS_MIN: u64 = 200_000;
+/// Ends the text about an application's error, unless the evaluation of the traffic has a finding.
+pub(super) const UNKNOWN_CAUSE: &str =
+    "; there are too few failures to tell whether the cause is there";
 
 /// Converts a failed call or probe into a step. Returns `None` if the current configuration does not explain the
 /// failure.
@@ -244,7 +247,7 @@ fn request_name(failure: &ObservedFailure<'_>) -> String {
 /// or in a dependency is left to the evaluation of the traffic, which needs more than one failure.
 fn bad_status(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> ExplainStep {
     let text = format!(
-        "the application {} answers {} with {}; there are too few failures to tell whether the cause is there",
+        "the application {} answers {} with {}{UNKNOWN_CAUSE}",
         case.destination.name,
         request_name(failure),
         status_text(failure.request)

@@ -90,6 +90,8 @@ pub(super) fn probe_fault(
     let from = cluster.node_name(failure.node);
     let address = &request.upstream;
     let detail = &request.detail;
+    let is_proxy_responsive =
+        || node.is_some_and(|node| has_responsive_proxy(cluster, node, service));
     let step = match request.reason.as_str() {
         "probe.packet_loss" => CONNECTION
             .failed(format!(
@@ -99,6 +101,14 @@ pub(super) fn probe_fault(
                 format!("mtr --tcp --port {} {}", port_of(address), host_of(address)),
                 &from,
             )),
+        // The handshake has the first large packets, so a wrong MTU looks like a hanging proxy.
+        "probe.proxy_silent" if is_proxy_responsive() => PROXIES
+            .failed(format!(
+                "the proxy at {address} {place} accepts connections, but does not respond to the \
+                 TLS handshake, although it responds to its agent: the network {place} probably \
+                 drops large packets, or the proxy has only just stalled"
+            ))
+            .with_remedy(on_node(format!("tracepath -n {}", host_of(address)), &from)),
         "probe.proxy_silent" => PROXIES
             .failed(format!(
                 "the proxy at {address} {place} accepts connections, but does not respond to the \
@@ -123,6 +133,16 @@ pub(super) fn probe_fault(
         _ => return None,
     };
     Some(step.because(&request.reason))
+}
+
+/// Returns `true` if the agent on `node` reports no problem with its proxies of `service`.
+fn has_responsive_proxy(cluster: &ClusterFacts<'_>, node: &str, service: &str) -> bool {
+    let proxies = cluster
+        .report(node)
+        .into_iter()
+        .flat_map(|report| &report.proxies);
+    let own = Vec::from_iter(proxies.filter(|proxy| proxy.service.eq_ignore_ascii_case(service)));
+    !own.is_empty() && own.iter().all(|proxy| proxy.problems.is_empty())
 }
 
 fn port_of(address: &str) -> &str {

@@ -1,17 +1,24 @@
 //! Examines whether a symptom at a service comes from its callers: from more load, or from what one caller sends.
 
+use std::ops::Range;
+
+use weft_proto::traffic_names::is_service;
 use weft_proto::v1;
 
 use super::comparison::EVENTS_MIN;
 use super::conclusion::Origin;
 use super::dependencies::rate;
-use super::graph::{CallEdge, STEPS};
-use super::signal::Signal;
+use super::graph::{CallEdge, CallGraph, STEPS};
+use super::signal::{Signal, latencies};
 use super::symptom::activity;
 use super::text::{decimal, group_name};
 
 /// Factor by which a service's load must grow to be a possible cause.
 const LOAD_FACTOR: f64 = 3.0;
+/// Requests per second that count as the usual load of an almost idle service.
+const RATE_MIN: f64 = 0.5;
+/// Maximum number of calls along which added load is followed to its origin.
+const LOAD_DEPTH_MAX: usize = 4;
 /// Minimum number of additional open connections to be a possible cause.
 const OPEN_CONNECTIONS_MIN: u64 = 8;
 /// Minimum share of the rejected requests that must be for new routes.
@@ -45,27 +52,22 @@ impl<'a> Origin<'_, 'a> {
             .filter(|step| step.total > 0)
             .nth(1)?;
         let since = affected.symptom.steps(graph);
-        let rates = self.all_callers().map(|other| {
-            (
-                other,
-                rate(graph, other, before.clone()),
-                rate(graph, other, since.clone()),
-            )
-        });
-        let rates = Vec::from_iter(rates);
-        let usual: f64 = rates.iter().map(|(_, before, _)| before).sum();
-        let candidates = rates
-            .iter()
-            .filter(|(other, ..)| includes_own || other.source != call.source);
-        let (busiest, before, since) =
-            candidates.max_by(|one, other| (one.2 - one.1).total_cmp(&(other.2 - other.1)))?;
-        (since - before >= (LOAD_FACTOR - 1.0) * usual.max(0.5)).then(|| ChangedCaller {
-            service: busiest.source,
+        let ignored = (!includes_own).then_some(call.source);
+        let mut heavy = heavy_caller(graph, call.destination, ignored, &before, &since)?;
+        // The caller may only pass on the load of its own callers.
+        for _ in 0..LOAD_DEPTH_MAX {
+            match heavy_caller(graph, heavy.source, None, &before, &since) {
+                Some(earlier) if is_service(earlier.source) => heavy = earlier,
+                _ => break,
+            }
+        }
+        Some(ChangedCaller {
+            service: heavy.source,
             text: format!(
                 "calls from {} rose from {} to {} per second",
-                graph.describe(busiest),
-                decimal(*before),
-                decimal(*since)
+                graph.describe(heavy),
+                decimal(rate(graph, heavy, before)),
+                decimal(rate(graph, heavy, since))
             ),
         })
     }
@@ -110,9 +112,11 @@ impl<'a> Origin<'_, 'a> {
         let steps = affected.symptom.steps(graph);
         let steps = (steps.start + 1).min(STEPS - 1)..STEPS;
         let is_accepted = |counts: v1::CallCounts| {
-            counts
-                .connections
-                .is_some_and(|all| all.opened >= 2 * EVENTS_MIN && all.closed_by_destination == 0)
+            let is_unaffected = affected.symptom.signal.sample(&counts).bad == 0;
+            is_unaffected
+                && counts
+                    .connections
+                    .is_some_and(|all| all.opened >= 2 * EVENTS_MIN)
         };
         if let Some(faulty) = &affected.location.callers {
             let mut siblings = call
@@ -154,4 +158,32 @@ impl<'a> Origin<'_, 'a> {
         (!before.is_empty() && new + known > 0.0)
             .then_some(new >= NEW_ROUTES_SHARE_MIN * (new + known))
     }
+}
+
+/// Returns the call that has multiplied the requests to `service`, or that has grown to take most of its time.
+fn heavy_caller<'g, 'a>(
+    graph: &'g CallGraph<'a>,
+    service: &str,
+    ignored: Option<&str>,
+    before: &Range<usize>,
+    since: &Range<usize>,
+) -> Option<&'g CallEdge<'a>> {
+    let calls = Vec::from_iter(graph.calls_to(service).map(|(_, call)| call));
+    let earlier = |call: &CallEdge<'_>| rate(graph, call, before.clone());
+    let added = |call: &CallEdge<'_>| rate(graph, call, since.clone()) - earlier(call);
+    let busy_micros = |call: &CallEdge<'_>| latencies(&call.traffic.sum(since.clone())).1 as f64;
+    let usual = calls
+        .iter()
+        .map(|call| earlier(call))
+        .sum::<f64>()
+        .max(RATE_MIN);
+    let candidates = calls.iter().filter(|call| Some(call.source) != ignored);
+    let busiest = *candidates.max_by(|one, other| added(one).total_cmp(&added(other)))?;
+    let is_multiplied = |rate: f64| added(busiest) >= (LOAD_FACTOR - 1.0) * rate;
+    // A few expensive requests can occupy a service as well as many cheap requests.
+    let takes_most_time =
+        2.0 * busy_micros(busiest) > calls.iter().map(|call| busy_micros(call)).sum();
+    let is_heavy = is_multiplied(usual)
+        || (takes_most_time && is_multiplied(earlier(busiest).max(usual / 8.0)));
+    is_heavy.then_some(busiest)
 }

@@ -4,13 +4,16 @@
 //! links two symptoms.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use weft_proto::traffic_names::CLIENTS;
 
 use super::dependencies::{DependencyState, Effect};
-use super::graph::{CallGraph, CallId};
+use super::graph::{CallGraph, CallId, STEPS};
 use super::location::SymptomLocation;
-use super::symptom::{Symptom, SymptomKind};
+use super::network::{AffectedLinks, is_in_transit};
+use super::signal::uses_http;
+use super::symptom::{Symptom, SymptomKind, activity, stopped_route};
 
 /// Maximum number of steps between the onsets of two symptoms of the same fault.
 const SAME_FAULT_STEPS: usize = 4;
@@ -25,6 +28,8 @@ pub(super) struct AffectedCall<'a> {
     caused_by: Option<CallId>,
     /// Other services that have a symptom only on the same node.
     pub(super) neighbors: Vec<&'a str>,
+    /// For a symptom between two proxies, the affected links, including those of other calls that share a node.
+    pub(super) links: AffectedLinks<'a>,
 }
 
 /// The calls with symptoms.
@@ -48,8 +53,11 @@ impl<'a> AffectedCalls<'a> {
         while let Some(id) = waiting.pop() {
             waiting.extend(affected.follow(graph, id));
         }
+        affected.follow_shared_dependencies(graph);
         affected.merge_callers(graph);
+        affected.merge_links(graph);
         affected.merge_nodes(graph);
+        affected.follow_stops(graph);
         affected.attach_stops(graph);
         affected
     }
@@ -82,6 +90,7 @@ impl<'a> AffectedCalls<'a> {
             dependencies: None,
             caused_by: None,
             neighbors: Vec::new(),
+            links: AffectedLinks::default(),
         };
         self.0.insert(id, affected);
     }
@@ -125,7 +134,7 @@ impl<'a> AffectedCalls<'a> {
         // A symptom that was found on its own is stronger evidence than a shift at the same time.
         let strongest = faulty.max_by_key(|(id, symptom)| {
             (
-                symptom.kind != SymptomKind::Responses,
+                !symptom.is_circumstantial(),
                 self.contains(*id),
                 symptom.affected.percent(),
             )
@@ -152,6 +161,41 @@ impl<'a> AffectedCalls<'a> {
             .collect()
     }
 
+    /// Links a failing service to the anomaly that other callers see at one of its dependencies. A dependency can report
+    /// errors within its protocol, so calls that look unchanged over TCP do not clear that dependency.
+    fn follow_shared_dependencies(&mut self, graph: &CallGraph<'a>) {
+        for id in self.roots() {
+            let own = &self.0[&id];
+            if own.location.instances.is_some() || own.symptom.onset.is_none() {
+                continue;
+            }
+            let uncleared = own
+                .dependencies
+                .iter()
+                .flatten()
+                .filter(|(dependency, state)| {
+                    !matches!(
+                        state,
+                        DependencyState::Unchanged | DependencyState::RateChanged { .. }
+                    ) || !uses_http(&graph.calls[*dependency].traffic.sum(0..STEPS))
+                });
+            let mut others = uncleared
+                .flat_map(|(dependency, _)| graph.calls_to(graph.calls[*dependency].destination));
+            let cause = others.find(|(other, call)| {
+                call.source != graph.calls[id].destination
+                    && self.0.get(other).is_some_and(|other| {
+                        other.is_of_destination()
+                            && !other.is_between_proxies()
+                            && other.symptom.onset.is_some()
+                            && began_together(&own.symptom, &other.symptom)
+                    })
+            });
+            if let Some((cause, _)) = cause {
+                self.link(id, cause);
+            }
+        }
+    }
+
     /// Merges the symptoms that several callers see at the same destination.
     fn merge_callers(&mut self, graph: &CallGraph<'a>) {
         for id in self.roots() {
@@ -166,14 +210,105 @@ impl<'a> AffectedCalls<'a> {
             });
             let rank = |other: &CallId| {
                 let affected = &self.0[other];
+                // A caller that is as new as the symptom has no figures from before.
+                let before = affected.symptom.baseline(&graph.calls[*other]);
+                let has_baseline = before.is_some_and(|before| {
+                    activity(&graph.calls[*other])[before]
+                        .iter()
+                        .any(|step| step.total > 0)
+                });
                 (
                     affected.caused_by.is_some() && self.root(*other) != id,
                     affected.location.instances.is_some(),
+                    has_baseline,
                     affected.symptom.affected.bad,
                 )
             };
             if let Some(main) = alike.max_by_key(rank).filter(|main| *main != id) {
                 self.link(id, main);
+            }
+        }
+    }
+
+    /// Merges the symptoms between proxies whose links have a node in common.
+    fn merge_links(&mut self, graph: &CallGraph<'a>) {
+        let mut roots = self.roots();
+        roots.retain(|id| self.0[id].is_between_proxies());
+        roots.sort_by_key(|id| {
+            let symptom = &self.0[id].symptom;
+            std::cmp::Reverse((symptom.is_outage, symptom.affected.bad))
+        });
+        let mut mains: Vec<CallId> = Vec::new();
+        for id in roots {
+            let own = self.links_of(graph, id, &self.0[&id].symptom.steps(graph));
+            let main = mains.iter().copied().find(|main| {
+                let main = &self.0[main];
+                main.links.shares_node_with(&own)
+                    && began_together(&main.symptom, &self.0[&id].symptom)
+            });
+            if let Some(main) = main {
+                self.link(id, main);
+                continue;
+            }
+            // Links can also be affected in calls that have a deeper cause, or too few failures for a symptom.
+            let steps = self.0[&id].symptom.steps(graph);
+            let others = (0..graph.calls.len()).map(|other| self.links_of(graph, other, &steps));
+            let mut links = own.clone();
+            others
+                .filter(|other| other.shares_node_with(&own))
+                .for_each(|other| links.extend(&other));
+            self.0
+                .entry(id)
+                .and_modify(|affected| affected.links = links);
+            mains.push(id);
+        }
+    }
+
+    fn links_of(
+        &self,
+        graph: &CallGraph<'a>,
+        id: CallId,
+        steps: &Range<usize>,
+    ) -> AffectedLinks<'a> {
+        let call = &graph.calls[id];
+        let mut links = AffectedLinks::of_failures(graph, call, steps);
+        if let Some(affected) = self
+            .0
+            .get(&id)
+            .filter(|affected| affected.location.unaffected_inbound.is_some())
+        {
+            links.extend(&AffectedLinks::of_delay(
+                call,
+                affected.symptom.signal,
+                steps,
+            ));
+        }
+        links
+    }
+
+    /// Follows a stopped call up the graph, for as long as a route of its caller's incoming requests stopped with it.
+    fn follow_stops(&mut self, graph: &CallGraph<'a>) {
+        let mut waiting = self.roots();
+        while let Some(id) = waiting.pop() {
+            let symptom = &self.0[&id].symptom;
+            let Some(onset) = symptom
+                .onset
+                .filter(|_| symptom.kind == SymptomKind::Stopped)
+            else {
+                continue;
+            };
+            let incoming = graph
+                .calls_to(graph.calls[id].source)
+                .filter(|(_, call)| call.source != CLIENTS);
+            let stops = incoming
+                .filter_map(|(other, call)| Some((other, stopped_route(graph, call, onset)?)));
+            if let Some((cause, symptom)) = stops.max_by_key(|(_, symptom)| symptom.affected.total)
+            {
+                if !self.contains(cause) {
+                    self.insert(graph, cause, symptom);
+                    waiting.push(cause);
+                }
+                self.link(id, cause);
             }
         }
     }
@@ -231,12 +366,28 @@ impl<'a> AffectedCalls<'a> {
 }
 
 impl<'a> AffectedCall<'a> {
+    /// Returns `true` if the requests are lost or delayed before they reach the destination's proxy.
+    pub(super) fn is_between_proxies(&self) -> bool {
+        self.location.unaffected_inbound.is_some()
+            || self
+                .symptom
+                .record
+                .is_some_and(|record| is_in_transit(record.request))
+    }
+
+    /// Returns `true` if the destination produces the symptom for any caller.
+    fn is_of_destination(&self) -> bool {
+        let is_of_caller =
+            self.symptom.kind == SymptomKind::Status && self.location.callers.is_some();
+        self.symptom.comes_from_application() && !is_of_caller
+    }
+
     /// Returns the node to which the symptom is confined, and the service that runs there.
     fn located_on_node(&self, graph: &CallGraph<'a>, id: CallId) -> Option<(&'a str, &'a str)> {
         let call = &graph.calls[id];
         match (&self.location.instances, &self.location.callers) {
             (Some(faulty), _) => Some((faulty.key.node()?, call.destination)),
-            (None, Some(faulty)) if self.location.unaffected_inbound.is_some() => {
+            (None, Some(faulty)) if self.is_between_proxies() => {
                 Some((faulty.key.node()?, call.source))
             }
             _ => None,
@@ -252,15 +403,10 @@ fn began_together(one: &Symptom<'_>, other: &Symptom<'_>) -> bool {
 
 /// Returns `true` if the symptoms of two calls to the same destination come from the same fault.
 fn have_same_origin(one: &AffectedCall<'_>, other: &AffectedCall<'_>) -> bool {
-    let is_of_destination = |affected: &AffectedCall<'_>| {
-        let is_of_caller =
-            affected.symptom.kind == SymptomKind::Status && affected.location.callers.is_some();
-        affected.symptom.comes_from_application() && !is_of_caller
-    };
     let reason = one.symptom.reason();
     let other_reason = other.symptom.reason();
     // Authorization depends on the caller, so each caller needs its own fix.
     let is_same_failure = reason == other_reason && reason.starts_with("proxy.");
     began_together(&one.symptom, &other.symptom)
-        && (is_same_failure || (is_of_destination(one) && is_of_destination(other)))
+        && (is_same_failure || (one.is_of_destination() && other.is_of_destination()))
 }

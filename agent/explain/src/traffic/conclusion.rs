@@ -12,6 +12,7 @@ use super::comparison::{Comparison, Shift};
 use super::dependencies::DependencyState;
 use super::graph::{CallEdge, CallGraph, STEPS};
 use super::location::ComparedGroup;
+use super::network::NetworkScope;
 use super::signal::{CLIENT_GONE, Signal, mean_micros};
 use super::symptom::SymptomKind;
 use super::text::{duration, group_name, listed, most_rejected};
@@ -92,12 +93,13 @@ impl<'a> Origin<'_, 'a> {
         if let Some(conclusion) = self.shared_node() {
             return conclusion;
         }
+        if let Some(conclusion) = self.injected_delay().or_else(|| self.network()) {
+            return conclusion;
+        }
         if !symptom.comes_from_application() || !is_service(call.destination) {
             return self.recorded_by_proxy();
         }
-        self.injected_delay()
-            .or_else(|| self.network())
-            .or_else(|| self.impatient_caller())
+        self.impatient_caller()
             .or_else(|| self.some_instances())
             .or_else(|| self.overload())
             .or_else(|| self.rejected_connections())
@@ -196,25 +198,59 @@ impl<'a> Origin<'_, 'a> {
         })
     }
 
+    /// Concludes on requests that are lost or delayed between two proxies.
     fn network(&self) -> Option<Conclusion<'a>> {
-        let location = &self.affected.location;
-        location.unaffected_inbound?;
+        let Self {
+            graph,
+            call,
+            affected,
+        } = self;
+        if !is_service(call.destination) {
+            return None;
+        }
+        let name = |node: &str| graph.cluster.node_name(node).into_owned();
         let (source, destination) = self.names();
-        let from = location
-            .callers
-            .as_ref()
-            .map_or(source, |faulty| group_name(faulty.key, self.call.source));
-        let mut nodes = self.call.instances.iter().map(|one| &one.about.node);
-        let only_node = nodes
-            .next()
-            .filter(|first| nodes.all(|node| node == *first));
-        let place = only_node
-            .map(|node| format!(" on {node}"))
-            .unwrap_or_default();
-        let text = format!(
-            "the proxies of {destination} do not see this delay, so the cause is the network or a proxy between {from} and {destination}{place}"
-        );
-        Some(Conclusion::new(text, Confidence::Medium, Vec::new()))
+        let (cause, place) = match affected.links.scope() {
+            Some(NetworkScope::Link([one, other])) => {
+                let place = format!("between the nodes {} and {}", name(one), name(other));
+                (format!("the network or a proxy {place}"), place)
+            }
+            Some(NetworkScope::Service { node, service }) => {
+                let place = format!("in front of {} on {}", graph.name(service), name(node));
+                (format!("the network or the proxy {place}"), place)
+            }
+            Some(NetworkScope::Node(node)) => {
+                let node = name(node);
+                (
+                    format!("the node {node} or its network, because all affected links end there"),
+                    format!("of {node}"),
+                )
+            }
+            Some(NetworkScope::SeveralLinks) => {
+                let nodes = Vec::from_iter(affected.links.nodes().into_iter().map(name));
+                let place = format!("between {}", listed(&nodes));
+                (format!("the network {place}"), place)
+            }
+            None => {
+                affected.location.unaffected_inbound?;
+                let callers = affected.location.callers.as_ref();
+                let from = callers.map_or(source, |faulty| group_name(faulty.key, call.source));
+                let place = format!("between {from} and {destination}");
+                (format!("the network or a proxy {place}"), place)
+            }
+        };
+        let text = match affected.location.unaffected_inbound {
+            Some(_) => format!(
+                "the proxies of {destination} do not see this delay, so the cause is {cause}"
+            ),
+            None => format!("the cause is {cause}"),
+        };
+        Some(Conclusion {
+            remedy: Some(format!(
+                "check the firewall, the MTU and the packet loss {place}"
+            )),
+            ..Conclusion::new(text, Confidence::Medium, Vec::new())
+        })
     }
 
     /// Detects a timeout that is shorter than the destination's usual response time.
@@ -330,6 +366,11 @@ impl<'a> Origin<'_, 'a> {
             Signal::Closed | Signal::Unanswered => {
                 self.held_connections().or_else(|| self.added_load(false))
             }
+            // Callers that reconnect have more exchanges, which is not added load.
+            Signal::Reconnected => self.held_connections(),
+            _ if symptom.kind == SymptomKind::Responses => {
+                self.held_connections().or_else(|| self.added_load(false))
+            }
             _ => self.added_load(symptom.is_delay() || self.is_rate_limited()),
         }?;
         let text = format!("the cause is probably the added load: {}", caller.text);
@@ -351,8 +392,9 @@ impl<'a> Origin<'_, 'a> {
     fn rejected_connections(&self) -> Option<Conclusion<'a>> {
         let call = self.call;
         let (source, destination) = self.names();
+        let signal = self.affected.symptom.signal;
         let text = match self.only_rejected_caller() {
-            _ if self.affected.symptom.signal != Signal::Closed
+            _ if !matches!(signal, Signal::Closed | Signal::Reconnected)
                 || self.was_deployed(call.destination) =>
             {
                 return None;
@@ -365,6 +407,16 @@ impl<'a> Origin<'_, 'a> {
             Some(name) => format!(
                 "{destination} accepts the connections of other callers, so the cause is probably what {name} sends, such as its credentials"
             ),
+            None if signal == Signal::Reconnected => {
+                let text = format!(
+                    "{destination} probably rejects them, for example because of the credentials or a connection limit"
+                );
+                return Some(Conclusion::new(
+                    text,
+                    Confidence::Medium,
+                    vec![call.destination, call.source],
+                ));
+            }
             None => return None,
         };
         Some(Conclusion::new(text, Confidence::Medium, vec![call.source]))

@@ -10,8 +10,9 @@ use super::comparison::{Comparison, EVENTS_MIN, Sample, Shift, baseline, sum};
 use super::failures::RecentFailures;
 use super::graph::{CallEdge, CallGraph, CallId, STEPS};
 use super::location::{ComparedGroup, SymptomLocation};
+use super::network::is_in_transit;
 use super::signal::{Signal, latencies, mean_micros, operations};
-use super::symptom::{Symptom, SymptomKind, activity, is_meaningful};
+use super::symptom::{Symptom, SymptomKind, activity, are_short_lived, is_meaningful};
 
 /// The signals of a dependency that are compared, most severe first. Short delays count here, because a request can make
 /// many calls.
@@ -38,6 +39,10 @@ const LATER_STEPS_MAX: usize = 2;
 const EARLIER_STEPS_MAX: usize = 4;
 /// Factor by which a mean size must leave the range of the baseline's steps to count as changed.
 const SIZE_FACTOR: f64 = 1.5;
+/// Smaller factor from which the responses to the same requests no longer count as unchanged.
+const SUSPECT_SIZE_FACTOR: f64 = 1.15;
+/// Minimum share of exchanges that end their connection, if logins are rejected. A login takes up to four exchanges.
+const RECONNECTED_SHARE_MIN: f64 = 0.2;
 /// Factor by which the number of calls for each incoming request must change to be mentioned.
 const RATE_FACTOR: f64 = 2.5;
 
@@ -73,6 +78,10 @@ impl<'a> Effect<'_, 'a> {
         );
         (self.symptom.comes_from_application() || is_indirect)
             && self.location.unaffected_inbound.is_none()
+            && !self
+                .symptom
+                .record
+                .is_some_and(|record| is_in_transit(record.request))
     }
 
     /// Returns the state of each call that the destination makes. `symptom_of` returns a call's own symptom.
@@ -141,6 +150,9 @@ impl<'a> Effect<'_, 'a> {
                 Comparison::Similar => {}
             }
         }
+        if let Some(state) = self.reconnections(graph, call, onset) {
+            return state;
+        }
         if is_suspect {
             return DependencyState::Suspect;
         }
@@ -208,18 +220,52 @@ impl<'a> Effect<'_, 'a> {
         is_in_time && affects_same_instances && is_large
     }
 
+    /// Detects that pooled connections have been replaced by connections that end at once. Some databases wait for the
+    /// client to close a connection that they have rejected, so the closing side does not show the rejection.
+    fn reconnections(
+        &self,
+        graph: &CallGraph<'a>,
+        call: &CallEdge<'a>,
+        onset: usize,
+    ) -> Option<DependencyState<'a>> {
+        // A client also reconnects after its own timeout.
+        let symptom = new_reconnections(call, onset).filter(|_| !self.symptom.is_delay())?;
+        // An application that crashes reconnects to all its dependencies.
+        let has_responded = matches!(
+            self.symptom.reason(),
+            "" | "proxy.no_endpoint" | "proxy.outlier"
+        );
+        let calls = graph.calls_from(call.source);
+        let is_only = calls
+            .filter(|(_, other)| new_reconnections(other, onset).is_some())
+            .count()
+            == 1;
+        let is_cause = has_responded
+            && is_only
+            && self.location.instances.is_none()
+            && self.is_explained_by(graph, call, &symptom);
+        Some(if is_cause {
+            DependencyState::Faulty(symptom)
+        } else {
+            DependencyState::Suspect
+        })
+    }
+
     /// Compares the mean sizes of requests and responses. A database reports errors within its protocol, so the size of
     /// its responses is the only visible difference.
     fn changed_sizes(&self, call: &CallEdge<'a>, onset: usize) -> Option<DependencyState<'a>> {
         let responses = size_change(call, onset, |counts| counts.response_bytes)?;
-        if responses.factor < SIZE_FACTOR {
-            return None;
-        }
         let requests = size_change(call, onset, |counts| {
             counts.bytes.saturating_sub(counts.response_bytes)
         });
         // Other requests get other responses, and a fault in one instance cannot come from a shared dependency.
         let has_same_requests = requests.is_none_or(|requests| requests.factor < 1.1);
+        if responses.factor < SIZE_FACTOR {
+            let is_suspect = responses.factor >= SUSPECT_SIZE_FACTOR
+                && has_same_requests
+                && self.location.instances.is_none();
+            return (is_suspect && !self.symptom.is_delay()).then_some(DependencyState::Suspect);
+        }
         if self.symptom.is_delay() {
             // Other responses cause no delay, but they can cause more work, as the misses of a cache do.
             return has_same_requests.then_some(DependencyState::Suspect);
@@ -277,6 +323,28 @@ fn induced<'a>(
         },
         _ => symptom,
     }
+}
+
+fn new_reconnections<'a>(call: &CallEdge<'a>, onset: usize) -> Option<Symptom<'a>> {
+    let series = call.traffic.samples(Signal::Reconnected);
+    let shift = Shift::at(&series, onset);
+    let symptom = Symptom::of_shift(call, Signal::Reconnected, shift, &series);
+    // The first step also has the end of the pooled connections, with their long lifetimes.
+    let later = call.traffic.sum((onset + 2).min(STEPS - 1)..STEPS);
+    let is_new = shift.comparison() == Comparison::Worse
+        && shift.before.share() < RECONNECTED_SHARE_MIN / 2.0
+        && symptom.affected.share() >= RECONNECTED_SHARE_MIN;
+    (is_new && are_short_lived(&later)).then_some(symptom)
+}
+
+/// Returns the signal of a call that has grown most since `onset`, although the growth may not be significant.
+pub(super) fn largest_shift(call: &CallEdge<'_>, onset: usize) -> Option<(Signal, Shift)> {
+    let signals = SIGNALS.into_iter().chain([Signal::Reconnected]);
+    let shifts = signals.map(|signal| (signal, Shift::at(&call.traffic.samples(signal), onset)));
+    let growth = |(_, shift): &(Signal, Shift)| shift.since.share() - shift.before.share();
+    shifts
+        .filter(|found| growth(found) > 0.0)
+        .max_by(|one, other| growth(one).total_cmp(&growth(other)))
 }
 
 /// Returns `true` if the proxies can see the responses, which proxies of version 0.2 cannot for TCP.

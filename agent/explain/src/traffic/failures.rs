@@ -17,6 +17,8 @@ const FAILED_MIN_PERCENT: u64 = 1;
 const RETRIED_MIN_PERCENT: u64 = 10;
 /// Minimum number of consecutive failures since the last success for a call to count as always failing.
 const STREAK_MIN: u64 = 3;
+/// Maximum probability that such a streak occurs by chance while only some requests fail.
+const STREAK_CHANCE_MAX: f64 = 0.001;
 /// Minimum number of rejected requests for a call to be reported.
 const REFUSED_MIN: u64 = 3;
 /// Minimum time without a failure before a call counts as recovered.
@@ -232,10 +234,24 @@ impl<'a> RecentFailures<'a> {
             .records
             .iter()
             .filter(|record| record.end_millis() > since);
-        later.map(represented).sum::<u64>() >= STREAK_MIN
+        later.map(represented).sum::<u64>() >= self.unlikely_streak()
             && (last_success > 0
                 || self.newest_step().is_some_and(has_only_failures)
                 || weft_proto::traffic::total(self.counts.reasons.values()) >= self.counts.requests)
+    }
+
+    /// Returns the number of consecutive failures that the share of failures before the last success makes unlikely.
+    fn unlikely_streak(&self) -> u64 {
+        let last_success = self
+            .steps
+            .iter()
+            .rposition(|step| step.good() > 0)
+            .unwrap_or_default();
+        let mixed = self.steps[..last_success]
+            .iter()
+            .filter(|step| step.good() > 0);
+        let share = mixed.copied().sum::<Sample>().share().min(0.9);
+        ((STREAK_CHANCE_MAX.ln() / share.ln()).ceil() as u64).max(STREAK_MIN)
     }
 
     /// Returns `true` if requests succeed again and the time since the last failure is much longer than the usual gap

@@ -10,8 +10,9 @@ use weft_proto::v1;
 use super::causes::AffectedCalls;
 use super::changes::{changes_before, has_check_failed_since, review_command};
 use super::conclusion::{Confidence, Origin};
-use super::dependencies::DependencyState;
-use super::graph::{CallEdge, CallGraph, CallId};
+use super::dependencies::{DependencyState, largest_shift};
+use super::graph::{CallEdge, CallGraph, CallId, STEPS};
+use super::signal::uses_http;
 use super::symptom::{Symptom, SymptomKind};
 use super::text::{decimal, fraction, group_name, listed};
 use super::{TrafficAnomaly, TrafficFinding};
@@ -76,6 +77,15 @@ pub(super) fn finding<'a>(
         cause.remedy = remedy;
     }
     cause.suspects = suspects(graph, call, symptom);
+    let nodes = origin
+        .affected
+        .links
+        .nodes()
+        .into_iter()
+        .filter(|node| (graph.cluster.shows_node)(node));
+    cause
+        .suspects
+        .extend(nodes.map(|node| subject("node", node, "")));
     let members = || [root].into_iter().chain(consequences.iter().copied());
     let unhealthy = members()
         .filter(|id| fails_health_check(graph, &graph.calls[*id], &affected.get(*id).symptom));
@@ -137,6 +147,8 @@ impl CallGraph<'_> {
         onset: Option<usize>,
         changes: &[&CatalogChange],
     ) -> v1::FindingEvidence {
+        // The onset is only known to within a step, but the anomaly did not begin before the change that preceded it.
+        let changed_millis = changes.first().map_or(0, |change| change.at_millis);
         let changes = changes
             .iter()
             .take(CHANGES_MAX)
@@ -146,7 +158,9 @@ impl CallGraph<'_> {
             });
         v1::FindingEvidence {
             confidence: confidence.as_str().to_owned(),
-            began_millis: onset.map_or(0, |onset| self.timeline.begin_millis(onset)),
+            began_millis: onset.map_or(0, |onset| {
+                self.timeline.begin_millis(onset).max(changed_millis)
+            }),
             changes: changes.collect(),
             ..v1::FindingEvidence::default()
         }
@@ -182,6 +196,9 @@ fn next_step(graph: &CallGraph<'_>, call: &CallEdge<'_>, symptom: &Symptom<'_>) 
             .switch("failures")
             .into(),
         (_, reason) if !is_service(destination) => format!("weft explain {reason}"),
+        (SymptomKind::Stopped, _) if symptom.route.is_some() => {
+            format!("if that is not intended, check the log and the configuration of {source}")
+        }
         (SymptomKind::Stopped, _) if graph.is_gateway(source) => {
             format!(
                 "if clients still send them, check the DNS records, load balancer and firewall in front of {source}"
@@ -257,7 +274,7 @@ pub(super) fn subject(kind: &str, name: &str, source: &str) -> v1::FindingSubjec
 /// Returns `true` if the caller's health check fails because of this call. The caller still makes the call, which shows
 /// that its process is running.
 fn fails_health_check(graph: &CallGraph<'_>, call: &CallEdge<'_>, symptom: &Symptom<'_>) -> bool {
-    let is_major = symptom.kind == SymptomKind::Responses
+    let is_major = symptom.is_circumstantial()
         || (symptom.kind != SymptomKind::Retried && symptom.affected.share() >= 0.25);
     let has_failed = match symptom.onset {
         Some(onset) => has_check_failed_since(graph, call.source, onset),
@@ -318,6 +335,14 @@ fn comparisons(origin: &Origin<'_, '_>) -> Vec<String> {
             fraction(inbound)
         )
     }));
+    let links = affected
+        .links
+        .links()
+        .map(|link| link.map(|node| graph.cluster.node_name(node)).join(" to "));
+    let links = Vec::from_iter(links);
+    if !links.is_empty() {
+        sentences.push(format!("affected links: {}", listed(&links)));
+    }
     let mut unchanged = Vec::new();
     for (id, state) in affected.dependencies.iter().flatten() {
         let name = graph.name(graph.calls[*id].destination);
@@ -330,9 +355,21 @@ fn comparisons(origin: &Origin<'_, '_>) -> Vec<String> {
                     decimal(*since)
                 ));
             }
-            DependencyState::Faulty(_)
-            | DependencyState::Suspect
-            | DependencyState::NotEnoughData => {}
+            DependencyState::Faulty(_) | DependencyState::Suspect => {
+                let shift = affected
+                    .symptom
+                    .onset
+                    .and_then(|onset| largest_shift(&graph.calls[*id], onset));
+                sentences.extend(shift.map(|(signal, shift)| {
+                    format!(
+                        "calls from {destination} to {name} that {}: {} before, {} since",
+                        signal.bad_events(),
+                        fraction(shift.before),
+                        fraction(shift.since)
+                    )
+                }));
+            }
+            DependencyState::NotEnoughData => {}
         }
     }
     if !unchanged.is_empty() {
@@ -370,6 +407,21 @@ fn gaps(origin: &Origin<'_, '_>) -> Vec<String> {
         }
     }
     let symptom = &affected.symptom;
+    let opaque = affected
+        .dependencies
+        .iter()
+        .flatten()
+        .filter(|(id, state)| {
+            matches!(state, DependencyState::Unchanged)
+                && !uses_http(&graph.calls[*id].traffic.sum(0..STEPS))
+        });
+    let opaque = Vec::from_iter(opaque.map(|(id, _)| graph.name(graph.calls[*id].destination)));
+    if !opaque.is_empty() && !symptom.is_delay() && affected.location.instances.is_none() {
+        gaps.push(format!(
+            "errors within the protocol of {} are not visible",
+            listed(&opaque)
+        ));
+    }
     match symptom.onset {
         None if symptom.comes_from_application() && affected.location.instances.is_none() => {
             gaps.push(

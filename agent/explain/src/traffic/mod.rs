@@ -4,7 +4,7 @@
 //! cannot disagree. The evaluation has four stages:
 //!
 //! 1. `symptom` finds what is wrong with each call, by the exact rules of `failures` or by `comparison`.
-//! 2. `location` compares instances, versions, nodes, routes and callers, to narrow the symptom down.
+//! 2. `location` compares instances, versions, nodes, routes and callers, and `network` the links between nodes.
 //! 3. `causes` follows the observed calls to the deepest anomaly, with the help of `dependencies`.
 //! 4. `conclusion` decides what the evidence supports, and `finding` writes it down.
 
@@ -19,6 +19,7 @@ mod finding;
 mod gateway_clients;
 mod graph;
 mod location;
+mod network;
 mod signal;
 mod symptom;
 #[cfg(test)]

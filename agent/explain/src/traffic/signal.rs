@@ -23,6 +23,8 @@ pub(super) enum Signal {
     Slow(u64),
     /// TCP connections that the destination closed first.
     Closed,
+    /// TCP exchanges after which the connection ended, whichever side closed it.
+    Reconnected,
     /// TCP connections that ended without any response.
     Unanswered,
     /// Seconds that TCP connections spent waiting for an overdue response.
@@ -60,6 +62,7 @@ impl Signal {
             Self::Closed => of_connections(|all| {
                 Sample::new(all.closed_by_destination, all.responses().max(all.closed))
             }),
+            Self::Reconnected => of_connections(|all| Sample::new(all.closed, all.responses())),
             Self::Unanswered => of_connections(|all| {
                 Sample::new(
                     all.closed.saturating_sub(all.responses()),
@@ -84,7 +87,9 @@ impl Signal {
                 route.requests,
             ),
             Self::Slow(micros) => slower_than(&route.durations, micros),
-            Self::Closed | Self::Unanswered | Self::Stalled => Sample::default(),
+            Self::Closed | Self::Reconnected | Self::Unanswered | Self::Stalled => {
+                Sample::default()
+            }
         }
     }
 
@@ -97,6 +102,7 @@ impl Signal {
             Self::Abandoned => "were abandoned by the caller".to_owned(),
             Self::Slow(micros) => format!("took more than {}", super::text::duration(micros)),
             Self::Closed => "ended with the destination closing the connection".to_owned(),
+            Self::Reconnected => "were the last of their connection".to_owned(),
             Self::Unanswered => "ended without a response".to_owned(),
             Self::Stalled => "were stalled".to_owned(),
         }

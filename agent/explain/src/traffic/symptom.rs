@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use weft_proto::traffic::{quantile_micros, total};
 use weft_proto::traffic_names::is_service;
+use weft_proto::v1;
 
 use super::comparison::{BASELINE_STEPS, Comparison, Sample, Shift, baseline, last, sum};
 use super::failures::{RecentFailures, Rejections};
@@ -170,7 +171,9 @@ impl<'a> Symptom<'a> {
             Signal::Failed | Signal::ServerErrors | Signal::Abandoned => SymptomKind::Failing,
             Signal::Rejected => SymptomKind::Status,
             Signal::Slow(_) => SymptomKind::Slow,
-            Signal::Closed | Signal::Unanswered | Signal::Stalled => SymptomKind::Connections,
+            Signal::Closed | Signal::Reconnected | Signal::Unanswered | Signal::Stalled => {
+                SymptomKind::Connections
+            }
         };
         let counts = call.traffic.sum(steps);
         let is_frequent =
@@ -182,7 +185,11 @@ impl<'a> Symptom<'a> {
                 Signal::ServerErrors => reason.is_empty(),
                 Signal::Abandoned => reason == CLIENT_GONE,
                 Signal::Rejected => record.request.status / 100 == 4 && is_frequent(reason),
-                Signal::Slow(_) | Signal::Closed | Signal::Unanswered | Signal::Stalled => false,
+                Signal::Slow(_)
+                | Signal::Closed
+                | Signal::Reconnected
+                | Signal::Unanswered
+                | Signal::Stalled => false,
             }
         });
         Self {
@@ -210,6 +217,11 @@ impl<'a> Symptom<'a> {
         );
         self.kind != SymptomKind::Stopped
             && (self.reason().is_empty() || is_closed || self.is_delay())
+    }
+
+    /// Returns `true` if the symptom is harmless by itself, and only suggests why the caller fails.
+    pub(super) fn is_circumstantial(&self) -> bool {
+        self.kind == SymptomKind::Responses || self.signal == Signal::Reconnected
     }
 
     /// Returns the steps that show the symptom.
@@ -286,9 +298,7 @@ fn changed_since_baseline<'a>(graph: &CallGraph<'a>, call: &CallEdge<'a>) -> Opt
                     mean_micros(&since)? / mean_micros(&call.traffic.sum(before.clone()))?.max(1);
                 is_slow_enough(micros, symptom.affected, growth)
             }
-            Signal::Closed => since.connections.is_some_and(|all| {
-                all.lifetime_sum_millis / all.closed.max(1) <= REJECTED_LIFETIME_MILLIS
-            }),
+            Signal::Closed => are_short_lived(&since),
             _ => true,
         };
         (is_real && is_meaningful(call, signal, before)).then_some(symptom)
@@ -304,6 +314,13 @@ fn rejected_after_change<'a>(graph: &CallGraph<'a>, call: &CallEdge<'a>) -> Opti
     let series = call.traffic.samples(Signal::Rejected);
     let shift = super::changes::outage_after_change(graph, call, &series)?;
     Some(Symptom::of_shift(call, Signal::Rejected, shift, &series))
+}
+
+/// Returns `true` if the connections ended too early for an idle timeout.
+pub(super) fn are_short_lived(counts: &v1::CallCounts) -> bool {
+    let connections = counts.connections.as_ref();
+    connections
+        .is_some_and(|all| all.lifetime_sum_millis / all.closed.max(1) <= REJECTED_LIFETIME_MILLIS)
 }
 
 fn is_slow_enough(micros: u64, slow: Sample, growth: u64) -> bool {
@@ -446,16 +463,61 @@ fn stopped<'a>(graph: &CallGraph<'a>, call: &CallEdge<'a>) -> Option<Symptom<'a>
         && !is_not_called
         && !has_open_connections
         && ended_then(call)
-        && graph.is_expected(call);
+        && graph.is_expected(call)
+        && !may_have_no_work(graph, call, onset);
+    is_reported.then(|| stop(graph, onset, rate))
+}
+
+/// Returns `true` if a caller whose work comes from outside the mesh has stopped all its calls without a change. Nothing
+/// distinguishes that from a quiet period.
+fn may_have_no_work(graph: &CallGraph<'_>, call: &CallEdge<'_>, onset: usize) -> bool {
+    let is_silent = |other: &CallEdge<'_>| sum(&activity(other)[onset + 1..]).total == 0;
+    !graph.is_gateway(call.source)
+        && graph.calls_to(call.source).next().is_none()
+        && graph
+            .calls_from(call.source)
+            .all(|(_, other)| is_silent(other))
+        && super::changes::changes_before(graph, call, &[call.source], onset).is_empty()
+}
+
+/// Returns the stop of the busiest route of `call` that ended at about step `onset`, while other routes continue.
+pub(super) fn stopped_route<'a>(
+    graph: &CallGraph<'a>,
+    call: &CallEdge<'a>,
+    onset: usize,
+) -> Option<Symptom<'a>> {
+    let continues = sum(&activity(call)[onset + 1..]).total > 0;
+    let before = call
+        .inbound
+        .sum(onset.saturating_sub(BASELINE_STEPS)..onset);
+    let stops = before
+        .routes
+        .into_keys()
+        .filter(|_| continues)
+        .filter_map(|route| {
+            let counts = call
+                .inbound
+                .counts(|counts| counts.routes.get(&route).map_or(0, |one| one.requests));
+            let (end, rate) = stop_of(&counts).filter(|(end, _)| end.abs_diff(onset) <= 1)?;
+            Some(Symptom {
+                route: Some(route),
+                ..stop(graph, end, rate)
+            })
+        });
+    stops.max_by_key(|symptom| symptom.affected.total)
+}
+
+/// Builds the symptom for traffic that had `rate` requests in each step before `onset`.
+fn stop<'a>(graph: &CallGraph<'a>, onset: usize, rate: f64) -> Symptom<'a> {
     let per_minute = (rate * 60_000.0 / graph.timeline.step_millis() as f64).round() as u64;
-    is_reported.then(|| Symptom {
+    Symptom {
         onset: Some(onset),
         ..Symptom::new(
             SymptomKind::Stopped,
             Signal::Failed,
             Sample::new(0, per_minute),
         )
-    })
+    }
 }
 
 #[cfg(test)]

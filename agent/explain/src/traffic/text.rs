@@ -110,6 +110,10 @@ impl CallGraph<'_> {
         let requests = match route {
             Some(route) => format!("requests for {route}"),
             None if symptom.route.is_some() => "requests for one route".to_owned(),
+            // Open TCP connections can keep working while no new connection does.
+            None if symptom.kind == SymptomKind::Failing && has_exchanges(&counts) => {
+                "new connections".to_owned()
+            }
             None => "requests".to_owned(),
         };
         let cause = self.recorded_cause(call, symptom);
@@ -168,14 +172,19 @@ impl CallGraph<'_> {
                     "{destination} now closes the connections from {source}, after {lifetime} on average"
                 )
             }
+            (_, Signal::Reconnected) => {
+                format!(
+                    "{source} now reconnects to {destination} constantly, and the connections end after a few messages"
+                )
+            }
             (SymptomKind::Responses, _) => format!(
                 "{destination} now sends different responses to the same requests from {source}"
             ),
-            _ => self.describe_stop(call, symptom),
+            _ => self.describe_stop(call, symptom, &requests),
         }
     }
 
-    fn describe_stop(&self, call: &CallEdge<'_>, symptom: &Symptom<'_>) -> String {
+    fn describe_stop(&self, call: &CallEdge<'_>, symptom: &Symptom<'_>, requests: &str) -> String {
         let source = self.name(call.source);
         let destination = self.name(call.destination);
         let ago = self.ago(
@@ -183,7 +192,11 @@ impl CallGraph<'_> {
                 .begin_millis(symptom.onset.unwrap_or_default()),
         );
         let rate = format!("after about {} requests per minute", symptom.affected.total);
-        if self.is_gateway(call.source) {
+        if symptom.route.is_some() {
+            format!(
+                "{source} stopped sending {requests} to {destination} {ago}, {rate}, while its other requests continue"
+            )
+        } else if self.is_gateway(call.source) {
             format!(
                 "requests for {destination} stopped arriving at the gateway {source} {ago}, {rate}"
             )
@@ -271,9 +284,20 @@ impl CallGraph<'_> {
             "time to the first byte"
         };
         main.into_iter()
-            .chain(compared(what, &latency).filter(|_| symptom.is_delay()))
+            .chain(
+                compared(what, &latency)
+                    .filter(|_| symptom.is_delay() && signal != Signal::Stalled),
+            )
             .collect()
     }
+}
+
+fn has_exchanges(counts: &v1::CallCounts) -> bool {
+    !uses_http(counts)
+        && counts
+            .connections
+            .as_ref()
+            .is_some_and(|all| all.responses() > 0)
 }
 
 /// Describes a group of the instances of `service`.

@@ -6,7 +6,7 @@ use super::site::{ALWAYS, BEFORE, Flow, SINCE, STEP_MILLIS, TestSite, http, tcp}
 use crate::traffic::{TrafficFinding, evaluate_past_traffic};
 
 /// Returns the flows of a site in which all requests fail up to the gateway, followed by `deeper`.
-fn all_fail(deeper: &[Flow]) -> Vec<Flow> {
+pub(super) fn all_fail(deeper: &[Flow]) -> Vec<Flow> {
     let failing = [
         http("edge", "web").times(60),
         http("web", "orders-1"),
@@ -28,11 +28,11 @@ fn one_instance(change: fn(Flow) -> Flow) -> Vec<Flow> {
     ]
 }
 
-fn both(change: fn(Flow) -> Flow) -> [Flow; 2] {
+pub(super) fn both(change: fn(Flow) -> Flow) -> [Flow; 2] {
     ["orders-1", "orders-2"].map(|from| change(tcp(from, "db")))
 }
 
-fn call_of(finding: &TrafficFinding) -> [&str; 3] {
+pub(super) fn call_of(finding: &TrafficFinding) -> [&str; 3] {
     [
         finding.cause.check_id,
         &finding.cause.source,
@@ -171,8 +171,14 @@ fn application_is_the_cause_only_if_its_calls_were_observed_and_are_unchanged() 
     let finding = TestSite::changing(&all_fail(&[])).finding(&[VERDICT]);
     assert_eq!(
         (call_of(&finding), &*finding.evidence.confidence),
-        (["calls.failing", "web", "orders"], "high")
+        (["calls.failing", "web", "orders"], "medium")
     );
+    assert_eq!(
+        finding.evidence.gaps,
+        ["errors within the protocol of db are not visible"]
+    );
+    let over_http = leaf_with(&[http("orders-1", "stock-1")]).finding(&[VERDICT]);
+    assert_eq!(over_http.evidence.confidence, "high");
     let new_queries = TestSite::changing(&all_fail(&both(|flow| flow.sizes(90, 60))));
     let silent = TestSite::changing(&all_fail(&[])).without_report("n3");
     let leaf = TestSite::idle()
@@ -181,6 +187,10 @@ fn application_is_the_cause_only_if_its_calls_were_observed_and_are_unchanged() 
     let rare = leaf_with(&[tcp("orders-1", "db").times(1)]);
     for (site, words) in [
         (new_queries, "weft cannot tell which of them is the cause"),
+        (
+            TestSite::changing(&all_fail(&both(|flow| flow.sizes(40, 13)))),
+            "weft cannot tell which of them is the cause",
+        ),
         (
             TestSite::changing(&all_fail(&both(|flow| flow.times(0)))),
             "which has also changed how often it calls db",
@@ -251,13 +261,6 @@ fn many_short_delays_of_dependency_explain_slow_caller() {
         call_of(&site.finding(&["orders is slow"])),
         ["calls.slow", "web", "orders"]
     );
-}
-
-#[test]
-fn delay_that_destination_does_not_see_is_attributed_to_network() {
-    let site = TestSite::changing(&both(|flow| flow.delayed_by_network(400)));
-    let finding = site.finding(&["the cause is the network or a proxy between orders and db"]);
-    assert!(!finding.cause.detail.contains("db is slow"));
 }
 
 #[test]

@@ -110,3 +110,23 @@ fn three_failures_since_last_success_are_an_outage() {
         "{cause:?}"
     );
 }
+
+#[test]
+fn short_streak_among_frequent_failures_is_not_an_outage() {
+    let failing = http("web", "orders-1").times(18).status(500);
+    let mut site = TestSite::idle().with(
+        ALWAYS,
+        &[http("web", "orders-1").times(12), failing.clone()],
+    );
+    for series in &mut site.reply.calls {
+        for counts in series
+            .steps
+            .iter_mut()
+            .filter_map(|step| step.counts.as_mut())
+        {
+            counts.last_success_millis = counts.last_success_millis.min(NOW_MILLIS - 900);
+        }
+    }
+    site.record(&failing, NOW_MILLIS).skipped = 3;
+    site.finding(&["60 % of the requests from web to orders fail"]);
+}

@@ -4,4 +4,6 @@ mod causes;
 mod failures;
 mod gateways;
 mod harmless;
+mod network;
+mod shared_causes;
 mod site;

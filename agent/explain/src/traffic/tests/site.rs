@@ -137,6 +137,14 @@ impl Flow {
         self
     }
 
+    /// Makes the caller close each connection after `exchanges` responses.
+    pub(super) fn reconnecting(mut self, exchanges: u64) -> Self {
+        self.connections.opened = self.count / exchanges;
+        self.connections.closed = self.count / exchanges;
+        self.connections.closed_by_source = self.count / exchanges;
+        self
+    }
+
     /// Makes two connections wait for the whole step.
     pub(super) fn stalled(mut self) -> Self {
         self.connections.stalled_millis = 2 * STEP_MILLIS;
@@ -309,22 +317,29 @@ impl TestSite {
 
     /// Adds the record of a failed request of `flow` that ended at the given time.
     pub(super) fn record(&mut self, flow: &Flow, end_millis: u64) -> &mut v1::ObservedRequest {
-        self.reply.reports[0]
-            .refusals
-            .push_mut(v1::ObservedRequest {
-                began_millis: end_millis - flow.millis,
-                took_micros: flow.millis * 1_000,
-                outbound: true,
-                source: service_of(flow.from).to_owned(),
-                destination: service_of(flow.to).to_owned(),
-                method: "GET".to_owned(),
-                path: "/".to_owned(),
-                status: flow.status.unwrap_or_default(),
-                reason: flow.reason.to_owned(),
-                progress: "sent".to_owned(),
-                rule: format!("{} => {}", service_of(flow.from), service_of(flow.to)),
-                ..v1::ObservedRequest::default()
-            })
+        let node_of = |instance: &str| {
+            INSTANCES
+                .iter()
+                .find(|(id, ..)| *id == instance)
+                .map_or("n0", |(_, node, _)| *node)
+        };
+        let mut reports = self.reply.reports.iter_mut();
+        let report = reports.find(|report| report.node_name == node_of(flow.from));
+        report.unwrap().refusals.push_mut(v1::ObservedRequest {
+            began_millis: end_millis - flow.millis,
+            took_micros: flow.millis * 1_000,
+            outbound: true,
+            source: service_of(flow.from).to_owned(),
+            destination: service_of(flow.to).to_owned(),
+            method: "GET".to_owned(),
+            path: "/".to_owned(),
+            status: flow.status.unwrap_or_default(),
+            reason: flow.reason.to_owned(),
+            progress: "sent".to_owned(),
+            upstream: format!("{}:80", node_of(flow.to).replace('n', "10.0.0.1")),
+            rule: format!("{} => {}", service_of(flow.from), service_of(flow.to)),
+            ..v1::ObservedRequest::default()
+        })
     }
 
     fn add_series(&mut self, steps: Range<u64>, flow: &Flow, outbound: bool) {

@@ -1,0 +1,196 @@
+//! Locates a fault between two proxies, by comparing the links between nodes.
+//!
+//! A network fault affects unrelated services, so the affected links of all calls are compared together.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::ops::Range;
+
+use weft_proto::v1;
+
+use super::comparison::EVENTS_MIN;
+use super::graph::{CallEdge, CallGraph};
+use super::signal::{CLIENT_GONE, Signal};
+use crate::failure_cause::exhausted_resource;
+
+/// Minimum time that a request must have waited for a connection to count as stuck in the network.
+const CONNECT_WAIT_MIN_MICROS: u64 = 900_000;
+/// Minimum number of recorded failures for a link to count as affected.
+const FAILURES_MIN: u64 = 2;
+
+/// The pairs of nodes between which calls fail or are delayed, each with the services that are called. A pair is sorted,
+/// because a fault usually affects both directions.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct AffectedLinks<'a>(BTreeMap<[&'a str; 2], BTreeSet<&'a str>>);
+
+/// What the affected links have in common.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum NetworkScope<'a> {
+    Link([&'a str; 2]),
+    /// All links end at this node, and lead to this service.
+    Service {
+        node: &'a str,
+        service: &'a str,
+    },
+    /// All links end at this node.
+    Node(&'a str),
+    SeveralLinks,
+}
+
+impl<'a> AffectedLinks<'a> {
+    /// Returns the links on which proxies could not reach the destination's proxies during `steps`.
+    pub(super) fn of_failures(
+        graph: &CallGraph<'a>,
+        call: &CallEdge<'a>,
+        steps: &Range<usize>,
+    ) -> Self {
+        let since = graph.timeline.begin_millis(steps.start);
+        let mut counts: BTreeMap<(&str, &str), u64> = BTreeMap::new();
+        for failure in &call.failures {
+            if failure.end_millis() >= since && is_in_transit(failure.request) {
+                let count = counts
+                    .entry((failure.node, &failure.request.upstream))
+                    .or_default();
+                *count = count
+                    .saturating_add(failure.request.skipped)
+                    .saturating_add(1);
+            }
+        }
+        let mut links = Self::default();
+        for ((from, address), _) in counts
+            .into_iter()
+            .filter(|(_, count)| *count >= FAILURES_MIN)
+        {
+            if let Some(to) = node_at(graph, call.destination, address) {
+                links.insert(from, to, call.destination);
+            }
+        }
+        links
+    }
+
+    /// Returns the links of the callers that see a delay. A caller does not count its delays by destination, so the links
+    /// are only known if the destination runs on one node.
+    pub(super) fn of_delay(call: &CallEdge<'a>, signal: Signal, steps: &Range<usize>) -> Self {
+        let mut links = Self::default();
+        let nodes = BTreeSet::from_iter(call.instances.iter().map(|one| &*one.about.node));
+        if let [to] = Vec::from_iter(nodes)[..] {
+            for caller in &call.callers {
+                if caller.series.sample(signal, steps.clone()).bad >= EVENTS_MIN {
+                    links.insert(&caller.about.node, to, call.destination);
+                }
+            }
+        }
+        links
+    }
+
+    fn insert(&mut self, from: &'a str, to: &'a str, service: &'a str) {
+        let link = [from.min(to), from.max(to)];
+        self.0.entry(link).or_default().insert(service);
+    }
+
+    pub(super) fn extend(&mut self, other: &Self) {
+        for (link, services) in &other.0 {
+            self.0.entry(*link).or_default().extend(services);
+        }
+    }
+
+    pub(super) fn links(&self) -> impl Iterator<Item = [&'a str; 2]> {
+        self.0.keys().copied()
+    }
+
+    pub(super) fn nodes(&self) -> BTreeSet<&'a str> {
+        self.links().flatten().collect()
+    }
+
+    pub(super) fn shares_node_with(&self, other: &Self) -> bool {
+        !self.nodes().is_disjoint(&other.nodes())
+    }
+
+    /// Returns `None` if no link is known.
+    pub(super) fn scope(&self) -> Option<NetworkScope<'a>> {
+        let first = self.links().next()?;
+        if self.0.len() == 1 && first[0] != first[1] {
+            return Some(NetworkScope::Link(first));
+        }
+        let is_common = |node: &&str| self.links().all(|link| link.contains(node));
+        let services = BTreeSet::from_iter(self.0.values().flatten().copied());
+        Some(
+            match (
+                first.into_iter().find(is_common),
+                &Vec::from_iter(services)[..],
+            ) {
+                (Some(node), [service]) => NetworkScope::Service { node, service },
+                (Some(node), _) => NetworkScope::Node(node),
+                (None, _) => NetworkScope::SeveralLinks,
+            },
+        )
+    }
+}
+
+/// Returns `true` if the request failed on its way to the destination's proxy. A refused connection does not count,
+/// because it shows that the network works.
+pub(super) fn is_in_transit(request: &v1::ObservedRequest) -> bool {
+    let is_stuck = match &*request.reason {
+        "proxy.connect_timeout" | "proxy.connect_waited" => true,
+        "proxy.connect" => {
+            request.detail.to_ascii_lowercase().contains("unreachable")
+                || request.detail.contains("No route")
+        }
+        "proxy.timeout" | CLIENT_GONE => {
+            request.progress.is_empty()
+                && !request.upstream.is_empty()
+                && request.took_micros >= CONNECT_WAIT_MIN_MICROS
+        }
+        _ => false,
+    };
+    is_stuck && request.outbound && exhausted_resource(&request.detail).is_none()
+}
+
+/// Returns the node on which a proxy of `service` listens at `address`.
+fn node_at<'a>(graph: &CallGraph<'a>, service: &str, address: &str) -> Option<&'a str> {
+    let address: SocketAddr = address.parse().ok()?;
+    let rows = graph.cluster.reader.connect_instances(service).rows;
+    let row = rows.into_iter().find(|row| {
+        let host = match &*row.service.address {
+            "" => &row.node.address,
+            host => host,
+        };
+        host.parse() == Ok(address.ip()) && row.service.port.try_into() == Ok(address.port())
+    })?;
+    Some(weft_mesh::agent_node(row.node))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn scope_is_what_all_links_have_in_common() {
+        let db_on_c = NetworkScope::Service {
+            node: "c",
+            service: "db",
+        };
+        for (calls, expected) in [
+            (&[][..], None),
+            (
+                &[["b", "a", "db"], ["a", "b", "web"]],
+                Some(NetworkScope::Link(["a", "b"])),
+            ),
+            (&[["a", "c", "db"], ["b", "c", "db"]], Some(db_on_c)),
+            (
+                &[["b", "c", "db"], ["a", "b", "web"]],
+                Some(NetworkScope::Node("b")),
+            ),
+            (
+                &[["a", "b", "db"], ["c", "d", "db"]],
+                Some(NetworkScope::SeveralLinks),
+            ),
+        ] {
+            let mut links = AffectedLinks::default();
+            for [from, to, service] in calls {
+                links.insert(from, to, service);
+            }
+            assert_eq!(links.scope(), expected, "{calls:?}");
+        }
+    }
+}

@@ -1,0 +1,47 @@
+//! Faults between proxies, which the evaluation must attribute to a link or a node instead of a service.
+
+use super::causes::both;
+use super::site::{ALWAYS, BEFORE, Flow, TestSite, http};
+
+fn unreachable(from: &'static str, to: &'static str) -> Flow {
+    http(from, to).refused(503, "proxy.connect_timeout")
+}
+
+#[test]
+fn delay_that_destination_does_not_see_is_attributed_to_network() {
+    let site = TestSite::changing(&both(|flow| flow.delayed_by_network(400)));
+    let finding = site.finding(&["the cause is the network or the proxy in front of db on n3"]);
+    assert!(!finding.cause.detail.contains("db is slow"));
+    assert!(finding.cause.remedy.starts_with("check the firewall"));
+}
+
+#[test]
+fn unrelated_calls_on_one_link_are_one_finding() {
+    let [delayed, _] = both(|flow| flow.delayed_by_network(400));
+    let site = TestSite::changing(&[delayed, unreachable("stock-1", "job")])
+        .with(BEFORE, &[http("stock-1", "job")]);
+    let finding = site.finding(&["the network or a proxy between the nodes n1 and n3"]);
+    assert_eq!(finding.evidence.affected, ["orders", "stock"]);
+}
+
+#[test]
+fn node_that_all_affected_links_share_is_the_cause() {
+    let [delayed, _] = both(|flow| flow.delayed_by_network(400));
+    let site = TestSite::changing(&[delayed, unreachable("web", "stock-1")])
+        .with(BEFORE, &[http("web", "stock-1")])
+        .with(ALWAYS, &[http("web", "stock-2")]);
+    let finding = site.finding(&["the cause is the node n1 or its network"]);
+    let observations = &finding.evidence.observations;
+    assert!(
+        observations.contains(&"affected links: n0 to n1 and n1 to n3".to_owned()),
+        "{observations:?}"
+    );
+}
+
+#[test]
+fn links_without_common_node_are_separate_findings() {
+    let [delayed, _] = both(|flow| flow.delayed_by_network(400));
+    let site = TestSite::changing(&[delayed, unreachable("web", "stock-2")])
+        .with(BEFORE, &[http("web", "stock-2")]);
+    assert_eq!(site.evaluation().findings.len(), 2);
+}

@@ -1,0 +1,98 @@
+//! Faults whose cause is only visible in the calls of another service.
+
+use super::causes::{all_fail, both, call_of};
+use super::site::{ALWAYS, BEFORE, SINCE, TestSite, http, tcp};
+use crate::explain_health;
+use crate::explanation::StepVerdict;
+
+#[test]
+fn rejected_logins_are_recognized_although_caller_closes_first() {
+    let reconnecting = both(|flow| flow.times(120).reconnecting(4));
+    let finding =
+        TestSite::changing(&all_fail(&reconnecting)).finding(&["db probably rejects them"]);
+    assert_eq!(call_of(&finding), ["calls.connections", "orders", "db"]);
+
+    let leak = tcp("job", "db").on_new_connections();
+    TestSite::changing(&all_fail(&reconnecting))
+        .with(SINCE, &[leak])
+        .finding(&["job has opened 150 additional connections"]);
+
+    let without_pool = TestSite::changing(&reconnecting);
+    assert_eq!(without_pool.evaluation().findings, []);
+}
+
+#[test]
+fn service_is_not_blamed_while_its_database_fails_for_other_callers() {
+    let site = TestSite::changing(&all_fail(&[]))
+        .with(BEFORE, &[tcp("job", "db")])
+        .with(SINCE, &[tcp("job", "db").closed_by_destination()]);
+    let finding = site.finding(&["db now closes the connections from job"]);
+    assert_eq!(finding.evidence.affected, ["edge", "job", "web"]);
+}
+
+#[test]
+fn new_caller_that_occupies_service_is_the_added_load() {
+    let rejected = |from, count| {
+        let flow = http(from, "stock-1").taking(2_000);
+        [flow.clone().times(count), flow.times(count).status(503)]
+    };
+    TestSite::idle()
+        .with(BEFORE, &[http("web", "stock-1")])
+        .with(SINCE, &rejected("web", 15))
+        .with(SINCE, &rejected("job", 20))
+        .finding(&["the added load: calls from job to stock rose from 0 to"]);
+}
+
+#[test]
+fn added_load_is_followed_to_its_origin() {
+    let slow = both(|flow| flow.times(300).taking(400));
+    let exports = ["orders-1", "orders-2"].map(|to| http("job", to).times(270));
+    TestSite::changing(&slow)
+        .with(SINCE, &exports)
+        .finding(&["calls from job to orders rose"]);
+}
+
+#[test]
+fn stop_is_followed_up_to_the_caller_that_dropped_a_route() {
+    let checkout = [
+        http("job", "web").route("POST /checkout"),
+        http("web", "orders-1").route("POST /orders"),
+        http("orders-1", "stock-1"),
+    ];
+    let site = TestSite::idle()
+        .with(ALWAYS, &[http("job", "web"), http("web", "orders-1")])
+        .with(BEFORE, &checkout);
+    let mut finding = site.finding(&["job stopped sending requests for POST /checkout to web"]);
+    assert_eq!(finding.consequences.len(), 2);
+    finding.hide_route();
+    assert!(!format!("{finding:?}").contains("POST"), "{finding:?}");
+}
+
+#[test]
+fn quiet_period_of_entry_service_is_a_stop_only_after_a_change() {
+    let site = || TestSite::idle().with(BEFORE, &[http("job", "web"), http("web", "orders-1")]);
+    assert_eq!(site().evaluation().findings, []);
+    site().deployed("job").finding(&["job stopped calling web"]);
+}
+
+#[test]
+fn affected_caller_is_not_explained_as_healthy() {
+    let site = TestSite::changing(&all_fail(&[]));
+    let traffic_findings = &site.evaluation().findings;
+    let explanation = site.with_facts(|cluster| {
+        explain_health(
+            &crate::ClusterFacts {
+                traffic_findings,
+                ..*cluster
+            },
+            "edge",
+        )
+    });
+    let step = explanation.steps.last().unwrap();
+    assert_eq!(step.verdict, StepVerdict::Warning);
+    assert!(
+        step.text.contains("the cause is in the application orders"),
+        "{}",
+        step.text
+    );
+}
