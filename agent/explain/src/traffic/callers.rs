@@ -5,12 +5,12 @@ use std::ops::Range;
 use weft_proto::traffic_names::is_service;
 use weft_proto::v1;
 
-use super::comparison::EVENTS_MIN;
+use super::comparison::{EVENTS_MIN, Sample, baseline};
 use super::conclusion::Origin;
 use super::dependencies::rate;
-use super::graph::{CallEdge, CallGraph, STEPS};
-use super::signal::{Signal, latencies};
-use super::symptom::activity;
+use super::graph::{CallEdge, CallGraph, STEPS, Series};
+use super::signal::{Signal, latencies, operations};
+use super::symptom::{activity, has_baseline};
 use super::text::{decimal, group_name};
 
 /// Factor by which a service's load must grow to be a possible cause.
@@ -38,21 +38,24 @@ impl<'a> Origin<'_, 'a> {
     }
 
     /// Returns the caller that has multiplied the destination's load. A caller that gets errors also sends more, because
-    /// it retries, so `includes_own` must be false for errors.
+    /// it retries, so `includes_own` must be false for errors. A caller without earlier traffic always counts.
     pub(super) fn added_load(&self, includes_own: bool) -> Option<ChangedCaller<'a>> {
         let Self {
             graph,
             call,
             affected,
         } = self;
-        let before = affected.symptom.baseline(call)?;
+        let all = Series::merged(self.all_callers().map(|other| &other.traffic));
+        let all = all.by_step(|counts| Sample::new(0, operations(counts)));
+        let before = baseline(&all, affected.symptom.onset?);
         // The first step with traffic is incomplete, so a baseline without further steps has no rate.
-        activity(call)[before.clone()]
+        all[before.clone()]
             .iter()
             .filter(|step| step.total > 0)
             .nth(1)?;
         let since = affected.symptom.steps(graph);
-        let ignored = (!includes_own).then_some(call.source);
+        let is_new = !has_baseline(call, before.clone());
+        let ignored = (!includes_own && !is_new).then_some(call.source);
         let mut heavy = heavy_caller(graph, call.destination, ignored, &before, &since)?;
         // The caller may only pass on the load of its own callers.
         for _ in 0..LOAD_DEPTH_MAX {

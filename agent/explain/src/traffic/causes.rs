@@ -13,7 +13,7 @@ use super::graph::{CallGraph, CallId, STEPS};
 use super::location::SymptomLocation;
 use super::network::{AffectedLinks, is_in_transit};
 use super::signal::uses_http;
-use super::symptom::{Symptom, SymptomKind, activity, stopped_route};
+use super::symptom::{Symptom, SymptomKind, has_baseline, stopped_route};
 
 /// Maximum number of steps between the onsets of two symptoms of the same fault.
 const SAME_FAULT_STEPS: usize = 4;
@@ -212,15 +212,10 @@ impl<'a> AffectedCalls<'a> {
                 let affected = &self.0[other];
                 // A caller that is as new as the symptom has no figures from before.
                 let before = affected.symptom.baseline(&graph.calls[*other]);
-                let has_baseline = before.is_some_and(|before| {
-                    activity(&graph.calls[*other])[before]
-                        .iter()
-                        .any(|step| step.total > 0)
-                });
                 (
                     affected.caused_by.is_some() && self.root(*other) != id,
                     affected.location.instances.is_some(),
-                    has_baseline,
+                    before.is_some_and(|before| has_baseline(&graph.calls[*other], before)),
                     affected.symptom.affected.bad,
                 )
             };

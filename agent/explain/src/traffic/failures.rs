@@ -234,7 +234,12 @@ impl<'a> RecentFailures<'a> {
             .records
             .iter()
             .filter(|record| record.end_millis() > since);
-        later.map(represented).sum::<u64>() >= self.unlikely_streak()
+        // While only some requests fail, their failures can still come in bursts.
+        let streak_min = self.unlikely_streak();
+        let may_be_burst =
+            streak_min > STREAK_MIN && self.now_millis < last_success + QUIET_MIN_MILLIS;
+        later.map(represented).sum::<u64>() >= streak_min
+            && !may_be_burst
             && (last_success > 0
                 || self.newest_step().is_some_and(has_only_failures)
                 || weft_proto::traffic::total(self.counts.reasons.values()) >= self.counts.requests)

@@ -17,11 +17,13 @@ use crate::failure_cause::exhausted_resource;
 const CONNECT_WAIT_MIN_MICROS: u64 = 900_000;
 /// Minimum number of recorded failures for a link to count as affected.
 const FAILURES_MIN: u64 = 2;
+/// Number of endpoints at which a proxy tries to connect.
+const ATTEMPTS_MAX: usize = 3;
 
-/// The pairs of nodes between which calls fail or are delayed, each with the services that are called. A pair is sorted,
+/// The pairs of nodes between which calls fail or are delayed, each with the called nodes and services. A pair is sorted,
 /// because a fault usually affects both directions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct AffectedLinks<'a>(BTreeMap<[&'a str; 2], BTreeSet<&'a str>>);
+pub(super) struct AffectedLinks<'a>(BTreeMap<[&'a str; 2], BTreeSet<(&'a str, &'a str)>>);
 
 /// What the affected links have in common.
 #[derive(Debug, PartialEq, Eq)]
@@ -61,7 +63,7 @@ impl<'a> AffectedLinks<'a> {
             .into_iter()
             .filter(|(_, count)| *count >= FAILURES_MIN)
         {
-            if let Some(to) = node_at(graph, call.destination, address) {
+            for to in tried_nodes(graph, call.destination, address) {
                 links.insert(from, to, call.destination);
             }
         }
@@ -85,7 +87,7 @@ impl<'a> AffectedLinks<'a> {
 
     fn insert(&mut self, from: &'a str, to: &'a str, service: &'a str) {
         let link = [from.min(to), from.max(to)];
-        self.0.entry(link).or_default().insert(service);
+        self.0.entry(link).or_default().insert((to, service));
     }
 
     pub(super) fn extend(&mut self, other: &Self) {
@@ -119,7 +121,9 @@ impl<'a> AffectedLinks<'a> {
                 first.into_iter().find(is_common),
                 &Vec::from_iter(services)[..],
             ) {
-                (Some(node), [service]) => NetworkScope::Service { node, service },
+                (Some(node), [(end, service)]) if *end == node => {
+                    NetworkScope::Service { node, service }
+                }
                 (Some(node), _) => NetworkScope::Node(node),
                 (None, _) => NetworkScope::SeveralLinks,
             },
@@ -131,7 +135,7 @@ impl<'a> AffectedLinks<'a> {
 /// because it shows that the network works.
 pub(super) fn is_in_transit(request: &v1::ObservedRequest) -> bool {
     let is_stuck = match &*request.reason {
-        "proxy.connect_timeout" | "proxy.connect_waited" => true,
+        "proxy.connect_timeout" | "proxy.connect_waited" | "proxy.tunnel_lost" => true,
         "proxy.connect" => {
             request.detail.to_ascii_lowercase().contains("unreachable")
                 || request.detail.contains("No route")
@@ -146,18 +150,24 @@ pub(super) fn is_in_transit(request: &v1::ObservedRequest) -> bool {
     is_stuck && request.outbound && exhausted_resource(&request.detail).is_none()
 }
 
-/// Returns the node on which a proxy of `service` listens at `address`.
-fn node_at<'a>(graph: &CallGraph<'a>, service: &str, address: &str) -> Option<&'a str> {
-    let address: SocketAddr = address.parse().ok()?;
-    let rows = graph.cluster.reader.connect_instances(service).rows;
-    let row = rows.into_iter().find(|row| {
-        let host = match &*row.service.address {
-            "" => &row.node.address,
-            host => host,
-        };
-        host.parse() == Ok(address.ip()) && row.service.port.try_into() == Ok(address.port())
-    })?;
-    Some(weft_mesh::agent_node(row.node))
+/// Returns the nodes of the proxies of `service` that a failed request tried. A TCP connection is recorded without an
+/// address, after it has failed at several endpoints.
+fn tried_nodes<'a>(graph: &CallGraph<'a>, service: &str, address: &str) -> BTreeSet<&'a str> {
+    let mut rows = graph.cluster.reader.connect_instances(service).rows;
+    match address.parse::<SocketAddr>() {
+        Ok(address) => rows.retain(|row| {
+            let host = match &*row.service.address {
+                "" => &row.node.address,
+                host => host,
+            };
+            host.parse() == Ok(address.ip()) && row.service.port.try_into() == Ok(address.port())
+        }),
+        Err(_) if rows.len() > ATTEMPTS_MAX => rows.clear(),
+        Err(_) => {}
+    }
+    rows.iter()
+        .map(|row| weft_mesh::agent_node(row.node))
+        .collect()
 }
 
 #[cfg(test)]

@@ -241,6 +241,15 @@ pub(super) fn activity(call: &CallEdge<'_>) -> Vec<Sample> {
         .by_step(|counts| Sample::new(0, operations(counts)))
 }
 
+/// Returns `true` if the call has traffic in more than one of the steps `before`, so that it is older than a symptom.
+pub(super) fn has_baseline(call: &CallEdge<'_>, before: Range<usize>) -> bool {
+    activity(call)[before]
+        .iter()
+        .filter(|step| step.total > 0)
+        .count()
+        > 1
+}
+
 /// Returns `true` if the call has recent traffic, but too little to notice if a large part of it went wrong.
 pub(super) fn lacks_data(graph: &CallGraph<'_>, call: &CallEdge<'_>) -> bool {
     let series = activity(call);

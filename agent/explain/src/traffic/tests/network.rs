@@ -1,7 +1,7 @@
 //! Faults between proxies, which the evaluation must attribute to a link or a node instead of a service.
 
 use super::causes::both;
-use super::site::{ALWAYS, BEFORE, Flow, TestSite, http};
+use super::site::{ALWAYS, BEFORE, Flow, SINCE, TestSite, http};
 
 fn unreachable(from: &'static str, to: &'static str) -> Flow {
     http(from, to).refused(503, "proxy.connect_timeout")
@@ -44,4 +44,15 @@ fn links_without_common_node_are_separate_findings() {
     let site = TestSite::changing(&[delayed, unreachable("web", "stock-2")])
         .with(BEFORE, &[http("web", "stock-2")]);
     assert_eq!(site.evaluation().findings.len(), 2);
+}
+
+#[test]
+fn connection_without_recorded_address_has_failed_at_every_instance() {
+    let mut site = TestSite::idle()
+        .with(BEFORE, &[http("job", "stock-1")])
+        .with(SINCE, &[unreachable("job", "stock-1")]);
+    for record in &mut site.reply.reports[3].refusals {
+        record.upstream.clear();
+    }
+    site.finding(&["the cause is the node n3 or its network"]);
 }

@@ -39,6 +39,10 @@ fn new_caller_that_occupies_service_is_the_added_load() {
     TestSite::idle()
         .with(BEFORE, &[http("web", "stock-1")])
         .with(SINCE, &rejected("web", 15))
+        .with(
+            BEFORE.end - 1..BEFORE.end,
+            &[http("job", "stock-1").times(8)],
+        )
         .with(SINCE, &rejected("job", 20))
         .finding(&["the added load: calls from job to stock rose from 0 to"]);
 }
