@@ -7,8 +7,10 @@ use crate::local_time::LocalClock;
 use crate::output::{cell, row};
 use crate::traffic_rates::percentage;
 
+/// Returns the time from which a step has data. The history can begin within a step.
 fn begin_millis(traffic: &ClusterTrafficResponse, step: usize) -> u64 {
-    traffic.from_millis + step as u64 * traffic.step_seconds * 1_000
+    let begin = traffic.from_millis + step as u64 * traffic.step_seconds * 1_000;
+    begin.max(traffic.retained_since_millis)
 }
 
 /// Returns the step with the most failed and denied requests among `calls`, and the numbers of those and of all requests.
@@ -106,7 +108,7 @@ pub(super) fn notes(
         .iter()
         .position(|is_covered| *is_covered)
         .unwrap_or_default();
-    let begin = begin_millis(traffic, first).max(traffic.retained_since_millis);
+    let begin = begin_millis(traffic, first);
     if begin > since_millis + traffic.step_seconds * 1_000 {
         notes.push(format!(
             "the history begins at {} {}",
@@ -115,7 +117,8 @@ pub(super) fn notes(
         ));
     }
     if let Some((step, ..)) = worst_step(traffic.calls.iter()) {
-        let time = clock.format(begin_millis(traffic, step) + traffic.step_seconds * 500);
+        let end = begin_millis(traffic, step + 1).min(traffic.until_millis);
+        let time = clock.format(begin_millis(traffic, step).midpoint(end));
         notes.push(format!(
             "for the cause of the worst step: weft explain -at {time}"
         ));
@@ -133,7 +136,7 @@ mod tests {
         let received =
             |requests: u64, failures: u64| json!({"Requests": requests, "Failures": failures});
         let response = json!({
-            "FromMillis": 3_600_000, "StepSeconds": 300, "Covered": [false, true, false, true],
+            "FromMillis": 3_600_000, "UntilMillis": 4_800_000, "StepSeconds": 300, "Covered": [false, true, false, true],
             "Calls": [{"Source": "web", "Destination": "db", "Series": [[0, 0, 0], [50, 1, 0], [0, 0, 0], [40, 10, 0]]}],
             "Received": [received(0, 0), received(50, 1), received(0, 0), received(40, 10)],
         });
@@ -179,5 +182,15 @@ mod tests {
             "for the cause of the worst step: weft explain -at 01:17:30",
         ];
         assert_eq!(notes(&traffic(), 0, &clock()), expected);
+    }
+
+    #[test]
+    fn suggested_time_lies_within_a_short_history() {
+        let short = ClusterTrafficResponse {
+            retained_since_millis: 4_700_000,
+            until_millis: 4_740_000,
+            ..traffic()
+        };
+        assert!(notes(&short, 0, &clock())[1].ends_with("-at 01:18:40"));
     }
 }

@@ -56,6 +56,7 @@ impl<'a> AffectedCalls<'a> {
         affected.follow_shared_dependencies(graph);
         affected.merge_callers(graph);
         affected.merge_links(graph);
+        affected.follow_links(graph);
         affected.merge_nodes(graph);
         affected.follow_stops(graph);
         affected.attach_stops(graph);
@@ -174,10 +175,8 @@ impl<'a> AffectedCalls<'a> {
                 .iter()
                 .flatten()
                 .filter(|(dependency, state)| {
-                    !matches!(
-                        state,
-                        DependencyState::Unchanged | DependencyState::RateChanged { .. }
-                    ) || !uses_http(&graph.calls[*dependency].traffic.sum(0..STEPS))
+                    !state.is_cleared()
+                        || !uses_http(&graph.calls[*dependency].traffic.sum(0..STEPS))
                 });
             let mut others = uncleared
                 .flat_map(|(dependency, _)| graph.calls_to(graph.calls[*dependency].destination));
@@ -256,6 +255,38 @@ impl<'a> AffectedCalls<'a> {
                 .entry(id)
                 .and_modify(|affected| affected.links = links);
             mains.push(id);
+        }
+    }
+
+    /// Links a service whose own calls are inconclusive to a fault of the network that those calls cross.
+    fn follow_links(&mut self, graph: &CallGraph<'a>) {
+        let (faults, others): (Vec<_>, Vec<_>) = self
+            .roots()
+            .into_iter()
+            .partition(|id| self.0[id].is_between_proxies());
+        for id in others {
+            let own = &self.0[&id];
+            let uncleared = own
+                .dependencies
+                .iter()
+                .flatten()
+                .filter(|(_, state)| !state.is_cleared());
+            let is_cause = |fault: &&CallId| {
+                let fault = &self.0[*fault];
+                let mut calls = uncleared
+                    .clone()
+                    .map(|(dependency, _)| &graph.calls[*dependency]);
+                began_together(&own.symptom, &fault.symptom)
+                    && calls.any(|call| {
+                        fault.links.are_crossed_by(
+                            call,
+                            own.location.instances.as_ref().map(|faulty| faulty.key),
+                        )
+                    })
+            };
+            if let Some(fault) = faults.iter().find(is_cause) {
+                self.link(id, *fault);
+            }
         }
     }
 

@@ -61,6 +61,13 @@ pub(super) enum DependencyState<'a> {
     NotEnoughData,
 }
 
+impl DependencyState<'_> {
+    /// Returns `true` if the dependency responds as before.
+    pub(super) const fn is_cleared(&self) -> bool {
+        matches!(self, Self::Unchanged | Self::RateChanged { .. })
+    }
+}
+
 /// A symptom of the calls to a service, for which a cause is sought among the service's own calls.
 pub(super) struct Effect<'g, 'a> {
     pub(super) call: &'g CallEdge<'a>,

@@ -10,6 +10,7 @@ use weft_proto::v1;
 
 use super::comparison::EVENTS_MIN;
 use super::graph::{CallEdge, CallGraph};
+use super::location::ComparedGroup;
 use super::signal::{CLIENT_GONE, Signal};
 use crate::failure_cause::exhausted_resource;
 
@@ -106,6 +107,23 @@ impl<'a> AffectedLinks<'a> {
 
     pub(super) fn shares_node_with(&self, other: &Self) -> bool {
         !self.nodes().is_disjoint(&other.nodes())
+    }
+
+    /// Returns `true` if `call` can use an affected link. If `callers` is set, only those calling instances count.
+    pub(super) fn are_crossed_by(
+        &self,
+        call: &CallEdge<'_>,
+        callers: Option<ComparedGroup<'_>>,
+    ) -> bool {
+        let sources = call.callers.iter().map(|one| one.about);
+        let mut sources = sources.filter(|one| callers.is_none_or(|group| group.contains(one)));
+        sources.any(|from| {
+            call.instances.iter().any(|to| {
+                let ends = [&*from.node, &*to.about.node];
+                self.links()
+                    .any(|[one, other]| ends == [one, other] || ends == [other, one])
+            })
+        })
     }
 
     /// Returns `None` if no link is known.

@@ -63,6 +63,8 @@ pub struct ClusterTrafficResponse {
     pub clients: Vec<ClusterCallEntry>,
     /// Start of the first step.
     pub from_millis: u64,
+    /// End of the last step, or the time of the response if that step is still in progress.
+    pub until_millis: u64,
     pub step_seconds: u64,
     /// Start of the oldest history of any agent. 0 if the response does not come from the history.
     pub retained_since_millis: u64,

@@ -1,7 +1,7 @@
 //! Faults between proxies, which the evaluation must attribute to a link or a node instead of a service.
 
 use super::causes::both;
-use super::site::{ALWAYS, BEFORE, Flow, SINCE, TestSite, http};
+use super::site::{ALWAYS, BEFORE, Flow, SINCE, TestSite, http, tcp};
 
 fn unreachable(from: &'static str, to: &'static str) -> Flow {
     http(from, to).refused(503, "proxy.connect_timeout")
@@ -55,4 +55,18 @@ fn connection_without_recorded_address_has_failed_at_every_instance() {
         record.upstream.clear();
     }
     site.finding(&["the cause is the node n3 or its network"]);
+}
+
+#[test]
+fn inconclusive_service_is_a_consequence_of_the_link_that_its_calls_cross() {
+    let site = |caller| {
+        let call = http("web", "orders-1");
+        TestSite::idle()
+            .with(ALWAYS, &[tcp("orders-1", "db").times(1)])
+            .with(BEFORE, &[call.clone(), http(caller, "job")])
+            .with(SINCE, &[call.status(500), unreachable(caller, "job")])
+    };
+    let finding = site("stock-1").finding(&["between the nodes n1 and n3"]);
+    assert_eq!(finding.evidence.affected, ["stock", "web"]);
+    assert_eq!(site("stock-2").evaluation().findings.len(), 2);
 }

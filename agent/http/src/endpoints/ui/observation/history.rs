@@ -40,7 +40,8 @@ pub(super) fn retained_since(reply: &v1::ObserveReply) -> Option<u64> {
 
 /// Returns an error that states the retained range, unless `at_millis` lies within that range.
 pub(super) fn require_retained(reply: &v1::ObserveReply, at_millis: u64) -> Result<(), ApiError> {
-    let range = match retained_since(reply) {
+    // The error states the range in whole seconds, so each of those seconds must be accepted.
+    let range = match retained_since(reply).map(|since| since / 1_000 * 1_000) {
         // The reply can be older than the request, because identical queries share their answers.
         Some(since) if (since..=reply.now_millis + EPOCH_MILLIS).contains(&at_millis) => {
             return Ok(());
