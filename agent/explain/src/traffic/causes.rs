@@ -9,7 +9,7 @@ use std::ops::Range;
 use weft_proto::traffic_names::CLIENTS;
 
 use super::dependencies::{DependencyState, Effect};
-use super::graph::{CallGraph, CallId, STEPS};
+use super::graph::{CallEdge, CallGraph, CallId, STEPS};
 use super::location::SymptomLocation;
 use super::network::{AffectedLinks, is_in_transit};
 use super::signal::uses_http;
@@ -343,7 +343,7 @@ impl<'a> AffectedCalls<'a> {
     fn merge_nodes(&mut self, graph: &CallGraph<'a>) {
         let mut first_on_node: BTreeMap<&str, CallId> = BTreeMap::new();
         for id in self.roots() {
-            let Some((node, service)) = self.0[&id].located_on_node(graph, id) else {
+            let Some((node, service)) = self.0[&id].located_on_node(graph, &graph.calls[id]) else {
                 continue;
             };
             let main = *first_on_node.entry(node).or_insert(id);
@@ -352,7 +352,7 @@ impl<'a> AffectedCalls<'a> {
                 && self.link(id, main)
             {
                 let own = self.0[&main]
-                    .located_on_node(graph, main)
+                    .located_on_node(graph, &graph.calls[main])
                     .map(|(_, own)| own);
                 let neighbors = self.0.get_mut(&main).map(|main| &mut main.neighbors);
                 if let Some(neighbors) =
@@ -409,12 +409,19 @@ impl<'a> AffectedCall<'a> {
     }
 
     /// Returns the node to which the symptom is confined, and the service that runs there.
-    fn located_on_node(&self, graph: &CallGraph<'a>, id: CallId) -> Option<(&'a str, &'a str)> {
-        let call = &graph.calls[id];
+    pub(super) fn located_on_node(
+        &self,
+        graph: &CallGraph<'a>,
+        call: &CallEdge<'a>,
+    ) -> Option<(&'a str, &'a str)> {
         match (&self.location.instances, &self.location.callers) {
             (Some(faulty), _) => Some((faulty.key.node()?, call.destination)),
             (None, Some(faulty)) if self.is_between_proxies() => {
                 Some((faulty.key.node()?, call.source))
+            }
+            // Errors of unrelated services are rarely caused by their node, but delays are.
+            (None, None) if self.symptom.is_delay() && !self.is_between_proxies() => {
+                Some((graph.only_node(call.destination)?, call.destination))
             }
             _ => None,
         }

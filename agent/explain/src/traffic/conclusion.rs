@@ -9,13 +9,14 @@ use weft_proto::traffic_names::is_service;
 use super::causes::AffectedCall;
 use super::changes::{changes_before, is_instance_of};
 use super::comparison::{Comparison, Shift};
-use super::dependencies::DependencyState;
+use super::dependencies::{DependencyState, can_hide_errors};
 use super::graph::{CallEdge, CallGraph, STEPS};
 use super::location::ComparedGroup;
 use super::network::NetworkScope;
 use super::signal::{CLIENT_GONE, Signal, mean_micros};
 use super::symptom::SymptomKind;
 use super::text::{duration, group_name, listed, most_rejected};
+use crate::instance_fault;
 use crate::limits::reached_limit;
 use crate::remedy::on_node;
 
@@ -130,14 +131,9 @@ impl<'a> Origin<'_, 'a> {
     }
 
     fn shared_node(&self) -> Option<Conclusion<'a>> {
-        let location = &self.affected.location;
-        let (group, service) = match &location.instances {
-            Some(faulty) => (faulty.key, self.call.destination),
-            None => (location.callers.as_ref()?.key, self.call.source),
-        };
-        let node = group
-            .node()
-            .filter(|_| !self.affected.neighbors.is_empty())?;
+        let located = self.affected.located_on_node(self.graph, self.call);
+        let (node, service) = located.filter(|_| !self.affected.neighbors.is_empty())?;
+        let node = self.graph.cluster.node_name(node);
         let services = Vec::from_iter(
             [service]
                 .iter()
@@ -156,6 +152,9 @@ impl<'a> Origin<'_, 'a> {
 
     /// Concludes on a failure whose reason a proxy has recorded. The comparison only adds where the failure occurs.
     fn recorded_by_proxy(&self) -> Conclusion<'a> {
+        if let Some(conclusion) = self.unhealthy_instances() {
+            return conclusion;
+        }
         let location = &self.affected.location;
         let is_limit = matches!(
             self.affected.symptom.reason(),
@@ -180,6 +179,31 @@ impl<'a> Origin<'_, 'a> {
             Confidence::High,
             vec![self.call.source, self.call.destination],
         )
+    }
+
+    /// Concludes on a destination without healthy instances, with the reason that the catalog has.
+    fn unhealthy_instances(&self) -> Option<Conclusion<'a>> {
+        let Self {
+            graph,
+            call,
+            affected,
+        } = self;
+        if affected.symptom.reason() != "proxy.no_endpoint" || graph.timeline.is_past {
+            return None;
+        }
+        let instances = graph.cluster.reader.health_service(call.destination).rows;
+        let faults = instances
+            .iter()
+            .map(|instance| instance_fault::of_instance(&graph.cluster, instance));
+        let fault = faults.collect::<Option<Vec<_>>>()?.into_iter().next()?;
+        Some(Conclusion {
+            remedy: Some(fault.remedy).filter(|remedy| !remedy.is_empty()),
+            ..Conclusion::new(
+                fault.text,
+                Confidence::High,
+                vec![call.source, call.destination],
+            )
+        })
     }
 
     fn injected_delay(&self) -> Option<Conclusion<'a>> {
@@ -492,6 +516,30 @@ impl<'a> Origin<'_, 'a> {
             .collect()
     }
 
+    /// Returns the dependencies that look unchanged, but that may have caused the errors with errors of their own.
+    pub(super) fn opaque_dependencies(&self) -> Vec<String> {
+        let Self {
+            graph, affected, ..
+        } = self;
+        let symptom = &affected.symptom;
+        let is_error = symptom.kind == SymptomKind::Failing
+            && !symptom.is_delay()
+            && affected.location.instances.is_none();
+        let Some(onset) = symptom.onset.filter(|_| is_error) else {
+            return Vec::new();
+        };
+        let cleared = affected
+            .dependencies
+            .iter()
+            .flatten()
+            .filter(|(_, state)| state.is_cleared());
+        let calls = cleared.map(|(id, _)| &graph.calls[*id]);
+        calls
+            .filter(|call| can_hide_errors(call, onset))
+            .map(|call| graph.name(call.destination))
+            .collect()
+    }
+
     fn whole_service(&self) -> Conclusion<'a> {
         let Self {
             graph,
@@ -503,6 +551,9 @@ impl<'a> Origin<'_, 'a> {
             matches!(state, DependencyState::Suspect | DependencyState::Faulty(_))
         });
         let unknown = self.dependencies(|state| matches!(state, DependencyState::NotEnoughData));
+        let opaque = self.opaque_dependencies();
+        let silent = graph.silent_nodes(call.destination).into_iter();
+        let silent = Vec::from_iter(silent.map(|node| graph.cluster.node_name(node)));
         let changed =
             self.dependencies(|state| matches!(state, DependencyState::RateChanged { .. }));
         let (text, confidence) = if affected.symptom.kind == SymptomKind::Responses
@@ -527,15 +578,26 @@ impl<'a> Origin<'_, 'a> {
                 ),
                 Confidence::Low,
             )
-        } else if !unknown.is_empty() || !graph.silent_nodes(call.destination).is_empty() {
-            let dependency = if unknown.is_empty() {
-                "a service that it calls".to_owned()
-            } else {
+        } else if !unknown.is_empty() || !silent.is_empty() {
+            let dependency = if silent.is_empty() {
                 listed(&unknown)
+            } else {
+                format!(
+                    "a service that it calls, or the node {}, whose report is missing",
+                    listed(&silent)
+                )
             };
             (
                 format!(
                     "there is not enough data to tell whether the cause is {service} or {dependency}"
+                ),
+                Confidence::Low,
+            )
+        } else if !opaque.is_empty() && !self.was_deployed(call.destination) {
+            (
+                format!(
+                    "weft cannot tell whether the cause is {service}, or an error that {} returns within its protocol",
+                    opaque.join(" or ")
                 ),
                 Confidence::Low,
             )

@@ -11,7 +11,7 @@ use super::failures::RecentFailures;
 use super::graph::{CallEdge, CallGraph, CallId, STEPS};
 use super::location::{ComparedGroup, SymptomLocation};
 use super::network::is_in_transit;
-use super::signal::{Signal, latencies, mean_micros, operations};
+use super::signal::{Signal, latencies, mean_micros, operations, uses_http};
 use super::symptom::{Symptom, SymptomKind, activity, are_short_lived, is_meaningful};
 
 /// The signals of a dependency that are compared, most severe first. Short delays count here, because a request can make
@@ -41,6 +41,12 @@ const EARLIER_STEPS_MAX: usize = 4;
 const SIZE_FACTOR: f64 = 1.5;
 /// Smaller factor from which the responses to the same requests no longer count as unchanged.
 const SUSPECT_SIZE_FACTOR: f64 = 1.15;
+/// Factor from which a change of size is too large for a different mix of the usual responses.
+const EVIDENT_SIZE_FACTOR: f64 = 4.0;
+/// Minimum share of the expected calls that a service must still make for its mix of calls to count as the same.
+const SAME_MIX_SHARE_MIN: f64 = 0.75;
+/// Size of the shortest plausible error message within a protocol.
+const ERROR_BYTES_MIN: u64 = 16;
 /// Minimum share of exchanges that end their connection, if logins are rejected. A login takes up to four exchanges.
 const RECONNECTED_SHARE_MIN: f64 = 0.2;
 /// Factor by which the number of calls for each incoming request must change to be mentioned.
@@ -163,7 +169,7 @@ impl<'a> Effect<'_, 'a> {
         if is_suspect {
             return DependencyState::Suspect;
         }
-        self.changed_sizes(call, onset)
+        self.changed_sizes(graph, call, onset)
             .or_else(|| self.changed_rate(graph, call, onset))
             .unwrap_or(if is_uncertain || !has_responses(call, onset) {
                 DependencyState::NotEnoughData
@@ -249,7 +255,7 @@ impl<'a> Effect<'_, 'a> {
             == 1;
         let is_cause = has_responded
             && is_only
-            && self.location.instances.is_none()
+            && self.can_follow_from_hidden_error()
             && self.is_explained_by(graph, call, &symptom);
         Some(if is_cause {
             DependencyState::Faulty(symptom)
@@ -260,7 +266,12 @@ impl<'a> Effect<'_, 'a> {
 
     /// Compares the mean sizes of requests and responses. A database reports errors within its protocol, so the size of
     /// its responses is the only visible difference.
-    fn changed_sizes(&self, call: &CallEdge<'a>, onset: usize) -> Option<DependencyState<'a>> {
+    fn changed_sizes(
+        &self,
+        graph: &CallGraph<'_>,
+        call: &CallEdge<'a>,
+        onset: usize,
+    ) -> Option<DependencyState<'a>> {
         let responses = size_change(call, onset, |counts| counts.response_bytes)?;
         let requests = size_change(call, onset, |counts| {
             counts.bytes.saturating_sub(counts.response_bytes)
@@ -277,24 +288,38 @@ impl<'a> Effect<'_, 'a> {
             // Other responses cause no delay, but they can cause more work, as the misses of a cache do.
             return has_same_requests.then_some(DependencyState::Suspect);
         }
-        Some(if has_same_requests && self.location.instances.is_none() {
-            DependencyState::Faulty(Symptom {
-                onset: Some(onset),
-                ..Symptom::new(SymptomKind::Responses, Signal::Failed, Sample::default())
-            })
-        } else {
-            DependencyState::Suspect
-        })
+        // If the service has stopped making some of its queries, the remaining responses have another mean size.
+        let (expected, actual) = self.expected_and_actual_calls(graph, call, onset);
+        let has_same_mix =
+            actual >= SAME_MIX_SHARE_MIN * expected || responses.factor >= EVIDENT_SIZE_FACTOR;
+        Some(
+            if has_same_requests && has_same_mix && self.can_follow_from_hidden_error() {
+                DependencyState::Faulty(Symptom {
+                    onset: Some(onset),
+                    ..Symptom::new(SymptomKind::Responses, Signal::Failed, Sample::default())
+                })
+            } else {
+                DependencyState::Suspect
+            },
+        )
     }
 
-    fn changed_rate(
+    /// Returns `true` if an error within a dependency's protocol would explain the symptom. Such an error affects all
+    /// instances, and makes them return server errors.
+    fn can_follow_from_hidden_error(&self) -> bool {
+        self.location.instances.is_none() && self.symptom.kind != SymptomKind::Status
+    }
+
+    /// Returns how many calls the service's incoming requests since `onset` would have caused before, and how many they
+    /// have caused.
+    fn expected_and_actual_calls(
         &self,
         graph: &CallGraph<'_>,
         call: &CallEdge<'_>,
         onset: usize,
-    ) -> Option<DependencyState<'a>> {
+    ) -> (f64, f64) {
         let before = baseline(&activity(call), onset);
-        let since = (onset + 1).min(STEPS - 1)..STEPS;
+        let since = after(onset);
         let incoming = |steps: &Range<usize>| {
             let calls = graph.calls_to(self.call.destination);
             calls
@@ -303,14 +328,36 @@ impl<'a> Effect<'_, 'a> {
         };
         let outgoing = |steps: &Range<usize>| operations(&call.traffic.sum(steps.clone())) as f64;
         let expected = outgoing(&before) / incoming(&before).max(1.0) * incoming(&since);
-        let actual = outgoing(&since);
+        (expected, outgoing(&since))
+    }
+
+    fn changed_rate(
+        &self,
+        graph: &CallGraph<'_>,
+        call: &CallEdge<'_>,
+        onset: usize,
+    ) -> Option<DependencyState<'a>> {
+        let (expected, actual) = self.expected_and_actual_calls(graph, call, onset);
         let is_changed = expected.max(actual)
             >= (RATE_FACTOR * expected.min(actual)).max(4.0 * EVENTS_MIN as f64);
         is_changed.then(|| DependencyState::RateChanged {
-            before: rate(graph, call, before),
-            since: rate(graph, call, since),
+            before: rate(graph, call, baseline(&activity(call), onset)),
+            since: rate(graph, call, after(onset)),
         })
     }
+}
+
+/// Returns the steps after the onset's step, which is partly unaffected.
+fn after(onset: usize) -> Range<usize> {
+    (onset + 1).min(STEPS - 1)..STEPS
+}
+
+/// Returns `true` if a dependency may have returned errors since `onset` without a visible difference. Only responses
+/// that are shorter than any error message rule that out.
+pub(super) fn can_hide_errors(call: &CallEdge<'_>, onset: usize) -> bool {
+    let counts = call.traffic.sum(after(onset));
+    !uses_http(&counts)
+        && counts.response_bytes > ERROR_BYTES_MIN.saturating_mul(total(latencies(&counts).0))
 }
 
 /// Builds the symptom for a shift that is only reported because it explains another symptom.

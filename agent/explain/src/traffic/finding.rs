@@ -11,8 +11,7 @@ use super::causes::AffectedCalls;
 use super::changes::{changes_before, has_check_failed_since, review_command};
 use super::conclusion::{Confidence, Origin};
 use super::dependencies::{DependencyState, largest_shift};
-use super::graph::{CallEdge, CallGraph, CallId, STEPS};
-use super::signal::uses_http;
+use super::graph::{CallEdge, CallGraph, CallId};
 use super::symptom::{Symptom, SymptomKind};
 use super::text::{decimal, fraction, group_name, listed};
 use super::{TrafficAnomaly, TrafficFinding};
@@ -41,7 +40,9 @@ pub(super) fn finding<'a>(
         .unwrap_or_default();
     let mut cause = anomaly(graph, call, symptom);
     cause.detail = graph.describe_symptom(call, symptom, true);
-    if symptom.is_delay() && conclusion.suspected.first() == Some(&call.destination) {
+    let is_named = conclusion.suspected.first() == Some(&call.destination)
+        && graph.silent_nodes(call.destination).is_empty();
+    if symptom.is_delay() && is_named && origin.affected.neighbors.is_empty() {
         cause.detail = format!("{} is slow: {}", call.destination, cause.detail);
     }
     let route = origin
@@ -77,15 +78,7 @@ pub(super) fn finding<'a>(
         cause.remedy = remedy;
     }
     cause.suspects = suspects(graph, call, symptom);
-    let nodes = origin
-        .affected
-        .links
-        .nodes()
-        .into_iter()
-        .filter(|node| (graph.cluster.shows_node)(node));
-    cause
-        .suspects
-        .extend(nodes.map(|node| subject("node", node, "")));
+    cause.suspects.extend(suspected_nodes(&origin));
     let members = || [root].into_iter().chain(consequences.iter().copied());
     let unhealthy = members()
         .filter(|id| fails_health_check(graph, &graph.calls[*id], &affected.get(*id).symptom));
@@ -263,6 +256,25 @@ fn suspects(
     suspects
 }
 
+/// Returns the nodes whose findings would explain a symptom: the ends of its links and, for a delay, the destination's
+/// nodes that do not report.
+fn suspected_nodes(origin: &Origin<'_, '_>) -> Vec<v1::FindingSubject> {
+    let Origin {
+        graph,
+        call,
+        affected,
+    } = origin;
+    let mut nodes = affected.links.nodes();
+    if affected.symptom.is_delay() && graph.shows(call.destination) {
+        nodes.extend(graph.silent_nodes(call.destination));
+    }
+    nodes.retain(|node| (graph.cluster.shows_node)(node));
+    nodes
+        .into_iter()
+        .map(|node| subject("node", node, ""))
+        .collect()
+}
+
 pub(super) fn subject(kind: &str, name: &str, source: &str) -> v1::FindingSubject {
     v1::FindingSubject {
         kind: kind.to_owned(),
@@ -407,16 +419,8 @@ fn gaps(origin: &Origin<'_, '_>) -> Vec<String> {
         }
     }
     let symptom = &affected.symptom;
-    let opaque = affected
-        .dependencies
-        .iter()
-        .flatten()
-        .filter(|(id, state)| {
-            matches!(state, DependencyState::Unchanged)
-                && !uses_http(&graph.calls[*id].traffic.sum(0..STEPS))
-        });
-    let opaque = Vec::from_iter(opaque.map(|(id, _)| graph.name(graph.calls[*id].destination)));
-    if !opaque.is_empty() && !symptom.is_delay() && affected.location.instances.is_none() {
+    let opaque = origin.opaque_dependencies();
+    if !opaque.is_empty() {
         gaps.push(format!(
             "errors within the protocol of {} are not visible",
             listed(&opaque)

@@ -337,6 +337,21 @@ impl<'a> CallGraph<'a> {
             .collect()
     }
 
+    /// Returns the node that has all proxies of `service`, unless the mesh has no other node to compare with.
+    pub(super) fn only_node(&self, service: &str) -> Option<&'a str> {
+        let rows = self.cluster.reader.connect_instances(service).rows;
+        let mut nodes = rows.iter().map(|row| weft_mesh::agent_node(row.node));
+        let node = nodes
+            .next()
+            .filter(|first| nodes.all(|node| node == *first))?;
+        let has_other_node = self
+            .proxies
+            .values()
+            .flatten()
+            .any(|(report, _)| !report.node_name.eq_ignore_ascii_case(node));
+        (has_other_node && self.shows(service)).then_some(node)
+    }
+
     /// Returns `true` if the user may read `name`. Placeholders such as `(clients)` need no permission.
     pub(super) fn shows(&self, name: &str) -> bool {
         !is_service(name) || (self.cluster.shows_service)(name)

@@ -171,14 +171,8 @@ fn application_is_the_cause_only_if_its_calls_were_observed_and_are_unchanged() 
     let finding = TestSite::changing(&all_fail(&[])).finding(&[VERDICT]);
     assert_eq!(
         (call_of(&finding), &*finding.evidence.confidence),
-        (["calls.failing", "web", "orders"], "medium")
+        (["calls.failing", "web", "orders"], "high")
     );
-    assert_eq!(
-        finding.evidence.gaps,
-        ["errors within the protocol of db are not visible"]
-    );
-    let over_http = leaf_with(&[http("orders-1", "stock-1")]).finding(&[VERDICT]);
-    assert_eq!(over_http.evidence.confidence, "high");
     let new_queries = TestSite::changing(&all_fail(&both(|flow| flow.sizes(90, 60))));
     let silent = TestSite::changing(&all_fail(&[])).without_report("n3");
     let leaf = TestSite::idle()

@@ -1,7 +1,7 @@
 //! Faults whose cause is only visible in the calls of another service.
 
 use super::causes::{all_fail, both, call_of};
-use super::site::{ALWAYS, BEFORE, SINCE, TestSite, http, tcp};
+use super::site::{ALWAYS, BEFORE, Flow, SINCE, TestSite, http, tcp};
 use crate::explain_health;
 use crate::explanation::StepVerdict;
 
@@ -99,4 +99,51 @@ fn affected_caller_is_not_explained_as_healthy() {
         "{}",
         step.text
     );
+}
+
+#[test]
+fn database_with_long_responses_is_not_cleared_unless_its_caller_was_deployed() {
+    let call = http("web", "orders-1");
+    let site = || {
+        TestSite::idle()
+            .with(ALWAYS, &[tcp("orders-1", "db").sizes(40, 300)])
+            .with(BEFORE, std::slice::from_ref(&call))
+            .with(SINCE, &[call.clone().status(500)])
+    };
+    let finding = site().finding(&["whether the cause is orders, or an error that db returns"]);
+    assert_eq!(
+        finding.evidence.gaps,
+        ["errors within the protocol of db are not visible"]
+    );
+    site()
+        .deployed("orders")
+        .finding(&["the cause is in the application orders"]);
+}
+
+#[test]
+fn queries_that_have_stopped_do_not_make_database_the_cause() {
+    let remaining = both(|flow| flow.times(15).sizes(40, 20));
+    TestSite::changing(&all_fail(&remaining))
+        .finding(&["weft cannot tell which of them is the cause"]);
+
+    let new_path = ["orders-1", "orders-2"].map(|to| http("web", to).route("POST /v2").status(404));
+    TestSite::changing(&[&new_path[..], &both(|flow| flow.sizes(40, 60))].concat())
+        .deployed("web")
+        .finding(&["the cause is probably what web sends"]);
+}
+
+#[test]
+fn services_that_become_slow_on_their_common_node_are_one_finding() {
+    let calls = [tcp("orders-1", "db"), http("web", "job")];
+    let site = |slow: &[Flow]| {
+        TestSite::idle()
+            .with(BEFORE, &calls)
+            .with(SINCE, slow)
+            .without_report("n3")
+    };
+    let slow = calls.clone().map(|flow| flow.taking(2_000));
+    let finding = site(&slow).finding(&["the cause is probably the node n3, because db and job"]);
+    assert!(!finding.cause.detail.contains("is slow"));
+    site(&[slow[0].clone(), calls[1].clone()])
+        .finding(&["or the node n3, whose report is missing"]);
 }

@@ -90,7 +90,7 @@ pub(super) async fn past(
         }),
         ..detailed_request(first)
     };
-    let found = observe(call, request, ExpectedNodes::WithHistory).await?;
+    let found = observe(call, request, ExpectedNodes::HistoryHolders).await?;
     history::require_retained(&found.reply, at_millis)?;
     let mut evaluation = with_facts(call, &found.reply, |cluster| {
         weft_explain::evaluate_past_traffic(cluster, step_seconds, &steps)

@@ -32,7 +32,7 @@ pub(crate) enum ExpectedNodes {
     /// All nodes with a live agent.
     WithAgents,
     /// Both kinds of nodes. A node can have a history even if it no longer has a proxy.
-    WithHistory,
+    HistoryHolders,
 }
 
 /// Agent reports collected for a single API response.
@@ -132,7 +132,7 @@ fn expected_nodes(call: &ApiCall, expected: ExpectedNodes) -> BTreeMap<String, S
                 .map(|row| by_name(weft_mesh::agent_node(row.node)))
                 .collect()
         }
-        ExpectedNodes::WithHistory => {
+        ExpectedNodes::HistoryHolders => {
             let kinds = [ExpectedNodes::WithProxies, ExpectedNodes::WithAgents];
             kinds
                 .into_iter()

@@ -55,7 +55,7 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
         ..v1::ObserveRequest::default()
     };
     let expected = if is_stored {
-        ExpectedNodes::WithHistory
+        ExpectedNodes::HistoryHolders
     } else {
         ExpectedNodes::WithProxies
     };
