@@ -337,7 +337,9 @@ fn select(step: &mut v1::TrafficStep, query: &v1::HistoryQuery, ahead_millis: i6
     step.samples
         .retain(|sample| query.details && is_selected([&sample.source, &sample.destination]));
     for counts in &mut step.calls {
-        counts.routes.retain(|_, _| query.details);
+        if !query.details {
+            counts.routes.clear();
+        }
         if counts.last_success_millis > 0 {
             counts.last_success_millis = counts
                 .last_success_millis

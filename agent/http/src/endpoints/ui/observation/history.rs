@@ -1,5 +1,6 @@
 //! Builds queries of the agents' traffic history, and rejects times for which there is no history.
 
+use http::StatusCode;
 use weft_proto::clock::rfc3339;
 use weft_proto::ids::UnixMillis;
 use weft_proto::traffic::HISTORY_SECONDS;
@@ -51,6 +52,18 @@ pub(super) fn require_retained(reply: &v1::ObserveReply, at_millis: u64) -> Resu
             timestamp(since),
             timestamp(reply.now_millis)
         ),
+        None if reply
+            .reports
+            .iter()
+            .any(|report| report.keeps_history && report.history.is_none()) =>
+        {
+            let text = "the agents did not send their traffic history in time; try again";
+            return Err(ApiError::new(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "observation.unavailable",
+                text,
+            ));
+        }
         None => "no agent has a traffic history yet; \
                  agents of version 0.3 or later record it while they run a proxy"
             .to_owned(),
@@ -66,6 +79,20 @@ fn timestamp(millis: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn late_history_is_not_reported_as_absent() {
+        let late = v1::NodeReport {
+            keeps_history: true,
+            ..v1::NodeReport::default()
+        };
+        let reply = v1::ObserveReply {
+            reports: vec![late],
+            ..v1::ObserveReply::default()
+        };
+        let error = format!("{:?}", require_retained(&reply, 0).unwrap_err());
+        assert!(error.contains("try again"), "{error}");
+    }
 
     #[test]
     fn range_begins_with_oldest_history_but_at_most_one_day_ago() {
