@@ -16,14 +16,16 @@ from .tools import HTTP, gateway, own_process, reason, send, send_on
 # Pauses near gunicorn's default idle timeout of 2 s. gunicorn checks for expired connections once a second, so it
 # closes them after 2 to 3 s.
 PAUSES = [1.98, 2.0, 2.02, 3.0]
+# The application identifies a connection by its socket. The source port is ambiguous, because the kernel reuses ports.
 APPLICATION = """
 import collections
 requests = collections.Counter()
 
 def application(environ, respond):
     environ["wsgi.input"].read()
-    requests[environ["REMOTE_PORT"]] += 1
-    respond("200 OK", [("requests-on-connection", str(requests[environ["REMOTE_PORT"]])), ("content-length", "0")])
+    connection = environ["gunicorn.socket"]
+    requests[connection] += 1
+    respond("200 OK", [("requests-on-connection", str(requests[connection])), ("content-length", "0")])
     return []
 """
 
