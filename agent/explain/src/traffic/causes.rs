@@ -414,13 +414,18 @@ impl<'a> AffectedCall<'a> {
         graph: &CallGraph<'a>,
         call: &CallEdge<'a>,
     ) -> Option<(&'a str, &'a str)> {
+        let steps = self.symptom.steps(graph);
+        let has_become_slow = self.symptom.is_delay() && self.symptom.onset.is_some();
         match (&self.location.instances, &self.location.callers) {
-            (Some(faulty), _) => Some((faulty.key.node()?, call.destination)),
+            (Some(faulty), _) => Some((
+                faulty.key.whole_node(&call.instances, &steps)?,
+                call.destination,
+            )),
             (None, Some(faulty)) if self.is_between_proxies() => {
-                Some((faulty.key.node()?, call.source))
+                Some((faulty.key.whole_node(&call.callers, &steps)?, call.source))
             }
-            // Errors of unrelated services are rarely caused by their node, but delays are.
-            (None, None) if self.symptom.is_delay() && !self.is_between_proxies() => {
+            // Errors of unrelated services are rarely caused by their node, but new delays are.
+            (None, None) if has_become_slow && !self.is_between_proxies() => {
                 Some((graph.only_node(call.destination)?, call.destination))
             }
             _ => None,

@@ -21,12 +21,24 @@ pub(super) enum ComparedGroup<'a> {
 }
 
 impl<'a> ComparedGroup<'a> {
-    pub(super) fn node(self) -> Option<&'a str> {
-        match self {
-            Self::Instance(instance) => Some(&instance.node),
-            Self::Node(node) => Some(node),
-            Self::Version(_) => None,
-        }
+    /// Returns the group's node, unless another of `instances` has traffic on that node during `steps`. Such a sibling
+    /// shows that the node works.
+    pub(super) fn whole_node(
+        self,
+        instances: &[InstanceSeries<'_>],
+        steps: &Range<usize>,
+    ) -> Option<&'a str> {
+        let node = match self {
+            Self::Instance(instance) => &instance.node,
+            Self::Node(node) => node,
+            Self::Version(_) => return None,
+        };
+        let has_working_sibling = instances.iter().any(|one| {
+            one.about.node == node
+                && !self.contains(one.about)
+                && operations(&one.series.sum(steps.clone())) > 0
+        });
+        (!has_working_sibling).then_some(node)
     }
 
     pub(super) fn contains(self, instance: &v1::CallSeries) -> bool {

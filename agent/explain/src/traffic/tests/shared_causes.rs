@@ -147,3 +147,43 @@ fn services_that_become_slow_on_their_common_node_are_one_finding() {
     site(&[slow[0].clone(), calls[1].clone()])
         .finding(&["or the node n3, whose report is missing"]);
 }
+
+/// Returns the details of all findings, in alphabetical order.
+fn details(site: &TestSite) -> Vec<String> {
+    let findings = site.evaluation().findings.into_iter();
+    let mut details = Vec::from_iter(findings.map(|finding| finding.cause.detail));
+    details.sort();
+    details
+}
+
+#[test]
+fn node_is_not_blamed_while_a_sibling_works_on_that_node() {
+    let stock = ["stock-1", "stock-2", "stock-3"].map(|to| http("web", to));
+    let site = TestSite::changing(&[
+        http("web", "orders-2").status(500),
+        http("web", "stock-1"),
+        http("web", "stock-2").status(500),
+        http("web", "stock-3"),
+    ]);
+    let details = details(&site.with(BEFORE, &stock));
+    assert_eq!(details.len(), 2, "{details:#?}");
+    for instance in ["orders-2", "stock-2"] {
+        let is_named = details.iter().any(|detail| detail.contains(instance));
+        assert!(is_named, "{instance}: {details:#?}");
+    }
+}
+
+#[test]
+fn node_is_not_blamed_for_a_service_that_has_always_timed_out() {
+    let site = TestSite::idle()
+        .with(BEFORE, &[tcp("orders-1", "db")])
+        .with(SINCE, &[tcp("orders-1", "db").taking(2_000)])
+        .with(
+            ALWAYS,
+            &[http("web", "job").taking(200).refused(504, "proxy.timeout")],
+        );
+    let details = details(&site);
+    assert_eq!(details.len(), 2, "{details:#?}");
+    let blames_node = details.iter().any(|detail| detail.contains("the node n3"));
+    assert!(!blames_node, "{details:#?}");
+}

@@ -22,7 +22,7 @@ pub(super) const SINCE: Range<u64> = NOW_STEP - 4..NOW_STEP + 1;
 pub(super) const ALWAYS: Range<u64> = BEFORE.start..SINCE.end;
 
 /// The instances, with their nodes and versions. An ID is the service's name, optionally followed by a dash and a number.
-const INSTANCES: [(&str, &str, &str); 9] = [
+const INSTANCES: [(&str, &str, &str); 10] = [
     ("edge", "n0", ""),
     ("web", "n0", ""),
     ("orders-1", "n1", "1"),
@@ -30,6 +30,7 @@ const INSTANCES: [(&str, &str, &str); 9] = [
     ("orders-3", "n3", "2"),
     ("stock-1", "n1", ""),
     ("stock-2", "n2", ""),
+    ("stock-3", "n2", ""),
     ("db", "n3", ""),
     ("job", "n3", ""),
 ];
