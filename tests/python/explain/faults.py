@@ -259,7 +259,7 @@ FAULTS = [
         "http is declared, but the application is a Redis server",
         "call shop cache",
         "protocol",
-        '"Protocol":"tcp"',
+        "weft config set service-defaults/cache Protocol=tcp",
         (Service("cache", speaks_resp),),
         calls=Calls(),
     ),
@@ -267,7 +267,7 @@ FAULTS = [
         "http2 is declared, but the application has HTTP/1",
         "call shop images",
         "protocol",
-        '"Protocol":"http"',
+        "weft config set service-defaults/images Protocol=http",
         (Service("images"),),
         (protocol("images", "http2"),),
         calls=Calls(),
@@ -277,7 +277,7 @@ FAULTS = [
         "grpc is declared, but the application has HTTP/1",
         "call shop quotes",
         "protocol",
-        '"Protocol":"http"',
+        "weft config set service-defaults/quotes Protocol=http",
         (Service("quotes"),),
         (protocol("quotes", "grpc"),),
         calls=Calls(),
@@ -304,7 +304,7 @@ FAULTS = [
         "a split goes to a subset without instances",
         "call shop reviews",
         "call.empty_subset",
-        '"Weight":100',
+        "Weight=100",
         (Service("reviews", definition={"meta": {"version": "v1"}}),),
         (
             entry(
@@ -331,7 +331,7 @@ FAULTS = [
         "a route leads to an unknown service",
         "call shop pages -path=/help/faq",
         "call.unknown_target",
-        '"Routes":[]',
+        "weft config set service-router/pages -unset=Routes",
         (Service("pages"),),
         (
             entry(
@@ -347,7 +347,7 @@ FAULTS = [
         "the filter of a subset differs in letter case",
         "call shop trips",
         "call.empty_subset",
-        "weft config write -",
+        "weft config set service-resolver/trips -unset=DefaultSubset",
         (Service("trips", definition={"meta": {"version": "v2"}}),),
         (
             entry(
@@ -359,6 +359,7 @@ FAULTS = [
         ),
         summary="== V2",
         calls=Calls(),
+        repairs=True,
     ),
     Fault(
         "requests fail over to another service",
@@ -473,7 +474,7 @@ FAULTS = [
         "the rate limit is reached",
         "call shop coupons",
         "proxy.rate",
-        '"RateLimits":null',
+        "weft config set service-defaults/coupons RateLimits.InstanceLevel.RequestsPerSecond=100",
         (Service("coupons"),),
         (
             entry(
@@ -498,7 +499,7 @@ FAULTS = [
         "the response is slower than the timeout",
         "call shop reports",
         "proxy.timeout",
-        '"RequestTimeout":',
+        "weft config set service-resolver/reports RequestTimeout=",
         (Service("reports", answers(delay=0.5)),),
         (entry("service-resolver", "reports", RequestTimeout="200ms"),),
         calls=Calls(),
