@@ -231,8 +231,13 @@ fn rate_limit<'a>(cluster: &ClusterFacts<'a>, service: &str) -> Option<ReachedLi
             "{service} receives more requests than its RateLimits allow: RequestsPerSecond is {rate} for each instance"
         ),
         remedy: change_entry(cluster.reader, entry.kind, service, |value| {
-            value["RateLimits"]["InstanceLevel"]["RequestsPerSecond"] =
-                json!((rate * RAISE_FACTOR).max(100));
+            let raised = (rate * RAISE_FACTOR).max(100);
+            let level = &mut value["RateLimits"]["InstanceLevel"];
+            level["RequestsPerSecond"] = raised.into();
+            // A small burst would still reject concurrent requests. If the burst is not set, it equals the rate.
+            if (1..raised).contains(&u64::from(limits.requests_max_burst)) {
+                level["RequestsMaxBurst"] = raised.into();
+            }
         }),
         entry: Some(entry),
     })

@@ -474,7 +474,7 @@ FAULTS = [
         "the rate limit is reached",
         "call shop coupons",
         "proxy.rate",
-        "weft config set service-defaults/coupons RateLimits.InstanceLevel.RequestsPerSecond=100",
+        "RateLimits.InstanceLevel.RequestsPerSecond=100",
         (Service("coupons"),),
         (
             entry(
