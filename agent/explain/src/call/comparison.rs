@@ -68,8 +68,7 @@ pub(super) fn add_steps(
         }
         _ => {
             // The evaluation keeps a finding for some seconds after the last failure.
-            if anomaly.check_id == "calls.failing" && case.traffic.is_proven() && symptom.is_none()
-            {
+            if has_recorded_failures(anomaly) && case.traffic.is_proven() && symptom.is_none() {
                 step.verdict = StepVerdict::Warning;
             }
             if is_own && finding.is_recorded_by_proxy && finding.limit.is_none() {
@@ -96,12 +95,17 @@ fn finding<'a>(case: &CallCase<'a>) -> Option<(&'a TrafficFinding, &'a TrafficAn
     let (finding, anomaly) =
         findings.find_map(|finding| Some((finding, finding.anomalies().find(is_of_call)?)))?;
     // A change or a probe has shown that the recorded failures are over, and the other steps say so.
-    let is_repaired = case.traffic.has_outdated_failures
-        && matches!(
-            anomaly.check_id,
-            "calls.failing" | "calls.denied" | "calls.refused" | "calls.protocol"
-        );
+    let is_repaired = case.traffic.has_outdated_failures && has_recorded_failures(anomaly);
     (!is_repaired).then_some((finding, anomaly))
+}
+
+/// Returns `true` if the proxies record each failure of `anomaly`, so that the call's own steps can see when the failures
+/// end.
+fn has_recorded_failures(anomaly: &TrafficAnomaly) -> bool {
+    matches!(
+        anomaly.check_id,
+        "calls.failing" | "calls.denied" | "calls.refused" | "calls.protocol"
+    )
 }
 
 /// Reports a recent failed handshake if no request has succeeded. A single failure is enough, because the failing

@@ -1,6 +1,8 @@
 //! The exact rules for failures that proxies record.
 
 use super::site::{ALWAYS, NOW_MILLIS, SINCE, TestSite, http};
+use crate::explanation::StepVerdict;
+use crate::step_kind::COMPARISON;
 
 fn check_ids(site: &TestSite) -> Vec<&'static str> {
     site.evaluation()
@@ -129,4 +131,25 @@ fn short_streak_among_frequent_failures_is_not_an_outage() {
     }
     site.record(&failing, NOW_MILLIS).skipped = 3;
     site.finding(&["60 % of the requests from web to orders fail"]);
+}
+
+#[test]
+fn call_that_has_just_recovered_is_explained_with_a_warning() {
+    for (status, reason, check_id) in [
+        (403, "intention.default_deny", "calls.denied"),
+        (429, "proxy.rate", "calls.refused"),
+    ] {
+        let call = http("web", "orders-1");
+        let mut site = TestSite::idle().with(ALWAYS, std::slice::from_ref(&call));
+        site.record(&call.refused(status, reason), NOW_MILLIS - 5_000)
+            .skipped = 9;
+        assert_eq!(check_ids(&site), [check_id]);
+        let explanation = site.explain_call("web", "orders");
+        let step = explanation.steps.last().unwrap();
+        assert_eq!(
+            (step.kind, step.verdict),
+            (COMPARISON.id, StepVerdict::Warning),
+            "{explanation:#?}"
+        );
+    }
 }
