@@ -418,12 +418,13 @@ impl<'a> AffectedCall<'a> {
         let has_become_slow = self.symptom.is_delay() && self.symptom.onset.is_some();
         match (&self.location.instances, &self.location.callers) {
             (Some(faulty), _) => Some((
-                faulty.key.whole_node(&call.instances, &steps)?,
+                faulty.key.suspected_node(&call.instances, &steps)?,
                 call.destination,
             )),
-            (None, Some(faulty)) if self.is_between_proxies() => {
-                Some((faulty.key.whole_node(&call.callers, &steps)?, call.source))
-            }
+            (None, Some(faulty)) if self.is_between_proxies() => Some((
+                faulty.key.suspected_node(&call.callers, &steps)?,
+                call.source,
+            )),
             // Errors of unrelated services are rarely caused by their node, but new delays are.
             (None, None) if has_become_slow && !self.is_between_proxies() => {
                 Some((graph.only_node(call.destination)?, call.destination))

@@ -21,9 +21,9 @@ pub(super) enum ComparedGroup<'a> {
 }
 
 impl<'a> ComparedGroup<'a> {
-    /// Returns the group's node, unless another of `instances` has traffic on that node during `steps`. Such a sibling
-    /// shows that the node works.
-    pub(super) fn whole_node(
+    /// Returns the group's node, unless an instance outside the group has traffic on that node during `steps`. Such a
+    /// sibling shows that the node works.
+    pub(super) fn suspected_node(
         self,
         instances: &[InstanceSeries<'_>],
         steps: &Range<usize>,
