@@ -15,6 +15,10 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 const REVISION: &str = env!("WEFT_REVISION");
 
 fn main() -> ExitCode {
+    weft_base::platform::run_main(run)
+}
+
+fn run() -> ExitCode {
     match cli::main(std::env::args_os()) {
         cli::Invocation::RunAgent(start) => {
             weft_agent::run(start.config, start.local_registration, start.load, REVISION)

@@ -12,7 +12,8 @@ cd "$(dirname "$0")/.."
 
 if [ "${2:-}" != inside ]; then
   need_deb rpm:rpm lintian:lintian jq:jq skopeo:skopeo docker-registry:docker-registry python3:python3 readelf:binutils \
-    qemu-aarch64-static:qemu-user-static
+    qemu-aarch64-static:qemu-user-static unzip:unzip
+  need_wine
   need_conda kubernetes-helm 4.2.0 helm
   exec unshare --net --mount --pid --fork --kill-child --mount-proc tests/release.sh "$out" inside
 fi
@@ -38,6 +39,7 @@ main() {
     check_deb "$architecture"
     check_rpm "$architecture"
   done
+  check_windows_archive
   check_binstall
   check_chart
   check_docker
@@ -102,6 +104,12 @@ check_checksums() {
     "$(awk '{print $2}' "$out/SHA256SUMS" | sort)"
   expect "RELEASE.txt names the architectures" "${ARCHITECTURES[*]}" "$(field 'Linux architectures')"
   cmp "$checkout/tools/install.sh" "$out/install.sh"
+}
+
+check_windows_archive() {
+  step "release: zip file for Windows"
+  unzip -q "$out/weft-$version-windows-amd64.zip" -d windows
+  expect_in "weft.exe prints its commit" "$commit" "$(WINEPREFIX=$work/wine "$checkout/tools/wine.sh" windows/weft.exe version)"
 }
 
 # check_tarball ARCHITECTURE unpacks and checks the tarball. Later checks use the unpacked files.

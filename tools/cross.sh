@@ -3,6 +3,7 @@
 #   tools/cross.sh x86_64-unknown-linux-musl build --profile dist --bin weft     a static program
 #   tools/cross.sh aarch64-unknown-linux-musl test -p weft-raft --lib            runs under qemu-user-static if necessary
 #   tools/cross.sh aarch64-apple-darwin clippy --bin weft                        checks types only: linking needs a Mac
+#   tools/cross.sh x86_64-pc-windows-gnu test -p weft-base                       runs under Wine; installing MinGW needs root
 # docs/adr/0072-static-builds-and-a-platform-layer.md explains the toolchain.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -40,11 +41,28 @@ run_for_musl() {
   MALLOC_CONF=${MALLOC_CONF:-thp:always,metadata_thp:always} exec cargo-zigbuild "$1" --target "$target" "${keep_symbols[@]}" "${@:2}"
 }
 
-# Runs `cargo check` or `cargo clippy` for macOS. Neither needs C libraries, so tools/macos-check.toml overrides
-# the build scripts that compile C.
+# Runs `cargo check` or `cargo clippy`. Neither needs C libraries, so tools/type-check.toml overrides the build scripts
+# that compile C.
+check_types() {
+  cargo "$1" --target "$target" --config tools/type-check.toml "${@:2}"
+}
+
 run_for_macos() {
   [[ $1 =~ ^(check|clippy)$ ]] || die "only check and clippy work for $target on Linux; build on a Mac"
-  cargo "$1" --target "$target" --config tools/macos-check.toml "${@:2}"
+  check_types "$@"
+}
+
+run_for_windows() {
+  if [[ $1 =~ ^(check|clippy)$ ]]; then
+    check_types "$@"
+    return
+  fi
+  need_mingw >&2
+  if [[ $1 =~ ^(run|test)$ ]]; then
+    need_wine >&2
+    set_for_target RUNNER "$PWD/tools/wine.sh"
+  fi
+  cargo "$1" --target "$target" "${@:2}"
 }
 
 case $* in -h | --help) usage ;; esac
@@ -54,5 +72,6 @@ target=$1
 case $target in
   x86_64-unknown-linux-musl | aarch64-unknown-linux-musl) need_standard_library; run_for_musl "${@:2}" ;;
   aarch64-apple-darwin) need_standard_library; run_for_macos "${@:2}" ;;
-  *) die "unknown target $target: use x86_64-unknown-linux-musl, aarch64-unknown-linux-musl or aarch64-apple-darwin" ;;
+  x86_64-pc-windows-gnu) need_standard_library; run_for_windows "${@:2}" ;;
+  *) die "unknown target $target: use x86_64-unknown-linux-musl, aarch64-unknown-linux-musl, aarch64-apple-darwin or x86_64-pc-windows-gnu" ;;
 esac

@@ -90,6 +90,14 @@ need_node() {
   need_conda nodejs 26 node npm
 }
 
+# aws-lc needs NASM for its assembly code on Windows.
+need_mingw() { need_deb x86_64-w64-mingw32-gcc:gcc-mingw-w64-x86-64-win32 nasm:nasm; }
+
+need_wine() {
+  need_mingw
+  need_deb wineserver:wine /usr/lib/wine/wine64:wine64
+}
+
 need_deb_builder() {
   need_deb strip:binutils dpkg-shlibdeps:dpkg-dev
   need_cargo cargo-deb 3.8.0

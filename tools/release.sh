@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Builds a release of the last commit: static binaries for amd64 and arm64 as tarballs, debs, rpms and images,
-# plus the chart, the install script and checksums. It publishes nothing. Runs on Debian or Ubuntu, without
-# Docker. Root is only needed to install tools.
+# plus the Windows zip file, the chart, the install script and checksums. It publishes nothing. Runs on Debian or
+# Ubuntu, without Docker. Root is only needed to install tools.
 #   tools/release.sh VERSION [OUT]              OUT must be new or empty; default: target/weft-VERSION
-#   BUILT=FOLDER tools/release.sh VERSION OUT   for tests: uses the binaries in FOLDER/amd64 and FOLDER/arm64, compresses less,
+#   BUILT=FOLDER tools/release.sh VERSION OUT   for tests: uses the binaries in FOLDER/{amd64,arm64,windows}, compresses less,
 #                                               and allows uncommitted changes. BUILT_COMMIT is their commit (default: HEAD).
 # tests/release.sh checks the result.
 set -euo pipefail
@@ -32,11 +32,14 @@ main() {
     commit=$(git rev-parse --short=8 "${BUILT_COMMIT:-HEAD}")
     for_each_architecture check_programs
     for_each_architecture unpack_nftables
+    BUILT=$built/windows tools/release-windows.sh "$version" "$work/out"
   else
     programs=$work/programs gzip_level=9 compress_packages=yes
     # Download before the long build, so that a failed download is reported early.
     for_each_architecture unpack_nftables
     for_each_architecture compile
+    step "zip file for Windows"
+    tools/release-windows.sh "$version" "$work/out"
     # Check again, because the working tree may have changed during the long build.
     check_sources
     for_each_architecture check_programs
@@ -81,6 +84,7 @@ install_tools() {
     need_binutils "$architecture"
     [ "$architecture" = "$host" ] || need_deb "qemu-$(machine_name "$architecture")-static:qemu-user-static"
   done
+  need_wine
   need_deb_builder
   need_rpm_builder
   need_conda kubernetes-helm 4.2.0 helm

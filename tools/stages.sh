@@ -2,7 +2,7 @@
 # Defines the order, prerequisites and commands of the stages of tools/test.sh. Sourced after lib.sh.
 
 DEFAULT=(unit try)
-LINT=(format scripts deny lints macos)
+LINT=(format scripts deny lints macos windows_types)
 
 # The tier `system` runs journey_STAGE if it exists, and otherwise stage_STAGE. The tier `long` runs stage_STAGE.
 # These stages run in the background at idle priority.
@@ -15,7 +15,7 @@ OTHERS=(packages ui migrate credentials handover differential hashicorp observab
 SYSTEM=("${ALONE[@]}" "${OTHERS[@]}" "${IDLE[@]}")
 
 # The stages in LONG_ALONE run one at a time, because they saturate the CPU or check time limits.
-LONG_ALONE=(install sidecars release older_systems architectures arm64_unit portable dockerfile fuzz_targets simulation properties soak disks long_unit demo containers compose manifests)
+LONG_ALONE=(install sidecars release older_systems architectures arm64_unit portable windows windows_unit dockerfile fuzz_targets simulation properties soak disks long_unit demo containers compose manifests)
 LONG_OTHERS=(years pods revocations findings diagnoses jobs vault chaos clusters away gateways streams upgrade oldest
   traffic docs ui packages differential handover hashicorp clients mesh ${WEFT_GATEWAY_API:+gateway_api}
   ${WEFT_INGRESS_CONFORMANCE:+ingress_conformance})
@@ -65,6 +65,8 @@ NETWORK_FAULTS=(nft:nftables vde_switch:vde-switch wirefilter:vde-wirefilter)
 
 need_vault() { need_conda vault 2.0.1 vault; }
 
+need_powershell() { need_conda powershell 7.6.6 pwsh; }
+
 need_ui_packages() {
   need_node
   (cd ui && npm ci --ignore-scripts --silent --no-audit --no-fund)
@@ -72,6 +74,8 @@ need_ui_packages() {
 
 RUFF=ruff==0.17.8
 MOTO=moto==5.2.5
+GRPC=grpcio==1.80.0
+WINDOWS=x86_64-pc-windows-gnu
 TERRAFORM_PROVIDER=2.23.0
 
 need_nomad() {
@@ -96,7 +100,7 @@ install_for() {
       need_component fmt rustfmt
       need_pip "$RUFF"
       need_ui_packages ;;
-    lints | macos | rustdoc) need_component clippy clippy ;;
+    lints | macos | windows_types | rustdoc) need_component clippy clippy ;;
     scripts)
       need_conda shellcheck 0.9.0 shellcheck
       need_conda actionlint 1.7.12 actionlint
@@ -106,7 +110,8 @@ install_for() {
     privileged | long_unit)
       need_root
       need_namespaces
-      need_deb pebble:pebble /bin/ps:procps mkfs.ext4:e2fsprogs script:bsdutils "${NETWORK_FAULTS[@]}" ;;
+      need_deb pebble:pebble /bin/ps:procps mkfs.ext4:e2fsprogs script:bsdutils "${NETWORK_FAULTS[@]}"
+      need_powershell ;;
     try_busybox) need_deb busybox:busybox ;;
     installer)
       need_deb python3:python3 dash:dash busybox:busybox curl:curl wget:wget shasum:perl bsdtar:libarchive-tools openssl:openssl ;;
@@ -120,6 +125,12 @@ install_for() {
     arm64_unit) need_deb qemu-aarch64-static:qemu-user-static ;;
     portable)
       need_deb /bin/ps:procps python3:python3 curl:curl dig:bind9-dnsutils
+      need_namespaces ;;
+    windows | windows_unit)
+      need_wine
+      need_deb dig:bind9-dnsutils openssl:openssl unzip:unzip
+      need_powershell
+      need_pip "$GRPC"
       need_namespaces ;;
     fuzz_targets) need_deb g++:g++ ;;
     application)
@@ -265,6 +276,10 @@ stage_lints() {
 # Runs clippy for macOS. It includes the example `powercut`, because tools/try.sh builds it.
 stage_macos() {
   tools/cross.sh aarch64-apple-darwin clippy --locked --quiet --bin weft --bin weft-demo --example powercut -- -D warnings
+}
+
+stage_windows_types() {
+  tools/cross.sh $WINDOWS clippy --locked --quiet --bin weft -- -D warnings
 }
 
 # Checks the wording, names and structure of the source. Lints shell and Python, and type-checks Python outside
@@ -549,6 +564,16 @@ stage_arm64_unit() {
 
 # Tests the feature `portable`. It uses a separate target directory, because the other stages need the regular
 # binary.
+# Tests the programs of the zip file, which is made from a debug build.
+stage_windows() {
+  local files=$TARGET/windows-files
+  tools/cross.sh $WINDOWS build --locked --quiet --bin weft --bin weft-demo
+  rm -rf "$files"
+  BUILT=$TARGET/$WINDOWS/debug tools/release-windows.sh "$(cargo pkgid -p weft | sed 's/.*[#@]//')" "$files"
+  unzip -q "$files"/*.zip -d "$files"
+  "$TOOLS_DIR/python/$GRPC/bin/python" -B -m tests.python.windows "$WEFT" "$files"
+}
+
 stage_portable() {
   export CARGO_TARGET_DIR=$TARGET/portable
   stage_build --features weft/portable

@@ -57,6 +57,28 @@ jobs:
           tar -xzf out/weft-[0-9]*-linux-arm64.tar.gz -C "$RUNNER_TEMP/bin" --strip-components 1 --exclude '*/weft'
           "$RUNNER_TEMP/bin/try.sh" --once
 
+  windows:
+    # weft.exe is cross-compiled, and tested under Wine. This job runs it on Windows.
+    needs: linux
+    runs-on: windows-2025
+    timeout-minutes: 60
+    permissions:
+      contents: read
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/download-artifact@v4
+        with:
+          name: linux
+          path: out
+      - name: Install the service and test it
+        shell: powershell
+        run: tests\windows.ps1 (Get-Item out\weft-*-windows-amd64.zip).FullName
+      - run: rustup toolchain install
+      - name: Run the tests of the platform layer
+        run: cargo test --locked --package weft-base platform::
+
   macos:
     # Linking needs Apple's SDK. This runner is arm64.
     runs-on: macos-15
@@ -82,7 +104,7 @@ jobs:
           compression-level: 0
 
   draft:
-    needs: [linux, linux-arm64, macos]
+    needs: [linux, linux-arm64, windows, macos]
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     permissions:

@@ -68,7 +68,10 @@ impl ActivatedSockets {
             "http" => {
                 if let Some(socket) = tcp(passed) {
                     self.http.push(Arc::new(socket));
-                } else if let Some(socket) = passed.take_unix_listener(at).ok().flatten() {
+                } else if let Some(socket) = platform::take_passed_unix_listener(passed, at)
+                    .ok()
+                    .flatten()
+                {
                     self.http_unix.push(Arc::new(socket));
                 } else {
                     return Err("http needs a listening TCP or unix stream socket".into());

@@ -49,7 +49,9 @@ pub fn start(config: &LogConfig, clock: Arc<dyn Clock>) -> anyhow::Result<()> {
     let screen = tracing_subscriber::fmt::layer()
         .event_format(format.clone())
         .with_ansi(false)
-        .with_writer(std::sync::Mutex::new(BoundedOutput::new(std::io::stdout())));
+        .with_writer(std::sync::Mutex::new(
+            BoundedOutput::new(std::io::stdout())?,
+        ));
     let syslog = config
         .syslog_facility
         .map(|facility| syslog::SyslogOutput::new(syslog::SOCKET.into(), facility));

@@ -67,6 +67,9 @@ pub(crate) fn lock_data_dir(data_dir: Option<&Path>) -> anyhow::Result<DataDirLo
             dir.display()
         )
     })?;
+    if let Ok(Some(exposure)) = platform::restrict_data_directory(dir) {
+        tracing::warn!(dir = %dir.display(), "data_dir {exposure}");
+    }
     // Restrict the permissions, because the operator may have made `data_dir` world-readable and older versions relied
     // on the umask.
     for name in PRIVATE_DIRECTORIES {
@@ -86,7 +89,7 @@ pub(crate) fn lock_data_dir(data_dir: Option<&Path>) -> anyhow::Result<DataDirLo
                 path.display()
             )
         })?;
-    if file.try_lock().is_err() {
+    if platform::try_lock(&file).is_err() {
         let mut holder = String::new();
         let _ = file.read_to_string(&mut holder);
         let holder = holder.trim();

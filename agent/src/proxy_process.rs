@@ -9,8 +9,7 @@ use std::sync::Arc;
 
 use anyhow::Context as _;
 use listenfd::ListenFd;
-use sd_notify::NotifyState;
-use weft_base::platform::PlatformFeature;
+use weft_base::platform::{self, PlatformFeature, ServiceNotification};
 use weft_config::RuntimeConfig;
 use weft_mesh::ProcessConfig;
 use weft_proto::clock::SystemClock;
@@ -18,9 +17,10 @@ use weft_proxy::process::ControlSocketSource;
 
 /// Runs the proxy process, blocking until it is no longer needed. If `socket` is given, runs until SIGTERM.
 pub fn run(socket: Option<&Path>, takes_over: bool) -> io::Result<()> {
-    let source = match (socket, ListenFd::from_env().take_unix_listener(0)?) {
+    let passed = platform::take_passed_unix_listener(&mut ListenFd::from_env(), 0)?;
+    let source = match (socket, passed) {
         (Some(path), _) if takes_over => ControlSocketSource::TakenOver(path.to_owned()),
-        (Some(path), _) => ControlSocketSource::Own(weft_capture::listen_privately(path)?),
+        (Some(path), _) => ControlSocketSource::Own(platform::listen_privately(path)?),
         (None, Some(passed)) => ControlSocketSource::ServiceManager(passed),
         (None, None) => ControlSocketSource::StandardInput,
     };
@@ -28,7 +28,7 @@ pub fn run(socket: Option<&Path>, takes_over: bool) -> io::Result<()> {
     weft_proxy::process::serve(env!("CARGO_PKG_VERSION"), source, clock, || {
         // After a takeover, report this process as the service's new main process. This is a no-op without a service
         // manager.
-        let _ = sd_notify::notify(&[NotifyState::Ready, NotifyState::MainPid(std::process::id())]);
+        let _ = platform::notify_service_manager(ServiceNotification::ReadyAsMainProcess);
     })
 }
 

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
-use sd_notify::NotifyState;
 use tokio_util::sync::CancellationToken;
+use weft_base::platform::{self, ServiceNotification};
 
 /// Time after which the agent reports readiness even if it has not joined the cluster. It then operates standalone as
 /// far as possible.
@@ -49,7 +49,7 @@ impl ServiceManager {
         let listens = std::env::var_os("NOTIFY_SOCKET").is_some_and(|path| !path.is_empty());
         Arc::new(Self {
             listens,
-            watchdog_timeout: sd_notify::watchdog_enabled().filter(|_| listens),
+            watchdog_timeout: platform::watchdog_timeout().filter(|_| listens),
             ready: AtomicBool::new(false),
             pings_sent: Counter::default(),
             pings_missed: Counter::default(),
@@ -199,21 +199,13 @@ fn spawn_until(stop: &CancellationToken, work: impl Future<Output = ()> + Send +
 }
 
 fn send(notification: &ManagerNotification) -> std::io::Result<()> {
-    match notification {
-        ManagerNotification::Ready(status) => {
-            sd_notify::notify(&[NotifyState::Ready, NotifyState::Status(status)])
-        }
-        ManagerNotification::Reloading => sd_notify::notify(&[
-            NotifyState::Reloading,
-            NotifyState::monotonic_usec_now()?,
-            NotifyState::Status("reloading the configuration"),
-        ]),
-        ManagerNotification::Status(status) => sd_notify::notify(&[NotifyState::Status(status)]),
-        ManagerNotification::Stopping => {
-            sd_notify::notify(&[NotifyState::Stopping, NotifyState::Status("stopping")])
-        }
-        ManagerNotification::WatchdogPing => sd_notify::notify(&[NotifyState::Watchdog]),
-    }
+    platform::notify_service_manager(match notification {
+        ManagerNotification::Ready(status) => ServiceNotification::Ready(Some(status)),
+        ManagerNotification::Reloading => ServiceNotification::Reloading,
+        ManagerNotification::Status(status) => ServiceNotification::Status(status),
+        ManagerNotification::Stopping => ServiceNotification::Stopping,
+        ManagerNotification::WatchdogPing => ServiceNotification::WatchdogPing,
+    })
 }
 
 #[cfg(test)]

@@ -49,11 +49,16 @@ pub fn environment() -> Vec<(String, String)> {
 /// Collects the host information that a configuration may refer to.
 pub fn local_machine() -> MachineFacts {
     let host_name = platform::host_name();
+    let defaults = platform::service_directories();
     // If the interfaces cannot be listed, address templates later fail with a "no match" error.
     MachineFacts {
         resolve: Some(|name| name.to_socket_addrs().ok()?.next()),
         host_name,
         unsupported_features: platform::UNSUPPORTED_FEATURES,
+        default_data_dir: defaults.as_ref().map(|defaults| defaults.data.clone()),
+        default_log_file: defaults
+            .filter(|_| platform::is_windows_service())
+            .map(|defaults| defaults.log_file),
         interfaces: platform::network_interfaces().unwrap_or_default(),
     }
 }

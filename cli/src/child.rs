@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
-use weft_base::platform::{self, Pid, Signal, SignalListener};
+use weft_base::platform::{self, Pid, ProcessGroup, ShellSyntax, Signal, SignalListener};
 
 use super::failure::{CliExit, CliFailure};
 use crate::output::note;
@@ -18,8 +18,6 @@ use crate::output::note;
 const STOP_GRACE_PERIOD: Duration = Duration::from_secs(5);
 /// Grace period for an in-flight setup operation to finish after a stop signal.
 const SETUP_GRACE_PERIOD: Duration = Duration::from_secs(5);
-/// Default shell if `SHELL` is not set.
-const SHELL: &str = "/bin/sh";
 /// Signals that are forwarded to the child.
 const FORWARDED_SIGNALS: [Signal; 6] = [
     Signal::INT,
@@ -50,7 +48,7 @@ pub(crate) enum ChildInput {
 /// A running child. It has its own process group, unless it shares this process's standard input.
 pub(crate) struct ChildProcess {
     process: tokio::process::Child,
-    group: Option<Pid>,
+    group: Option<ProcessGroup>,
     /// True if the child shares this process's group and terminal, and therefore receives terminal signals directly.
     receives_terminal_signals: bool,
 }
@@ -62,23 +60,23 @@ impl ChildProcess {
         // Start the child in a new process group, so that signals also reach any processes spawned by a shell. A child
         // that reads from the terminal must remain in the foreground process group.
         let has_own_group = !matches!(job.input, ChildInput::Inherited);
-        if has_own_group {
-            platform::in_new_process_group(command.as_std_mut());
-        }
         command.stdin(match job.input {
             ChildInput::Nothing => Stdio::null(),
             ChildInput::Inherited => Stdio::inherit(),
             ChildInput::Data(_) => Stdio::piped(),
         });
-        let mut process = command
-            .kill_on_drop(true)
-            .spawn()
-            .map_err(|error| cannot_start(&job.arguments[0], &error))?;
+        command.kill_on_drop(true);
+        let spawned = if has_own_group {
+            ProcessGroup::spawn(&mut command).map(|(process, group)| (process, Some(group)))
+        } else {
+            command.spawn().map(|process| (process, None))
+        };
+        let (mut process, group) =
+            spawned.map_err(|error| cannot_start(&job.arguments[0], &error))?;
         if let (ChildInput::Data(data), Some(mut stdin)) = (job.input, process.stdin.take()) {
             // Ignore write errors, because the child may close its standard input before reading all data.
             tokio::spawn(async move { drop(stdin.write_all(&data).await) });
         }
-        let group = pid(&process).filter(|_| has_own_group);
         Ok(Self {
             process,
             group,
@@ -95,14 +93,14 @@ impl ChildProcess {
         let mut is_stopping = false;
         loop {
             tokio::select! {
-                            code = self.exit_code() => return Ok((code?, is_stopping)),
-            signal = signals.next() => {
-                                is_stopping |= stop_signal_name(signal).is_some();
-                                if !(self.receives_terminal_signals && is_terminal_signal(signal)) {
-                                    self.signal(signal);
-                                }
-                            }
-                        }
+                code = self.exit_code() => return Ok((code?, is_stopping)),
+                signal = signals.next() => {
+                    is_stopping |= stop_signal_name(signal).is_some();
+                    if !(self.receives_terminal_signals && is_terminal_signal(signal)) {
+                        self.signal(signal);
+                    }
+                }
+            }
         }
     }
 
@@ -136,26 +134,24 @@ impl ChildProcess {
 
     fn signal(&self, signal: Signal) {
         // Ignore errors, because the child may have just exited.
-        let _ = match self.group {
-            Some(group) => platform::signal_process_group(group, signal),
+        let _ = match &self.group {
+            Some(group) => group.signal(signal),
             None => pid(&self.process).map_or(Ok(()), |id| platform::signal_process(id, signal)),
         };
     }
 }
 
 fn command(args: &[String], shell: bool) -> Command {
-    let mut command;
-    if shell {
-        let named = std::env::var("SHELL")
-            .ok()
-            .filter(|shell| !shell.is_empty());
-        command = Command::new(named.as_deref().unwrap_or(SHELL));
-        command.arg("-c").arg(args.join(" "));
-    } else {
-        command = Command::new(&args[0]);
-        command.args(&args[1..]);
+    if !shell {
+        return platform::program_command(&args[0], &args[1..]).into();
     }
-    command
+    let [default_shell, option] = platform::DEFAULT_SHELL;
+    let named = std::env::var("SHELL").ok();
+    // On Windows, `SHELL` names a shell such as Git Bash, which does not understand cmd's option.
+    let named =
+        named.filter(|shell| !shell.is_empty() && platform::SHELL_SYNTAX == ShellSyntax::Posix);
+    let arguments = [option.to_owned(), args.join(" ")];
+    platform::program_command(named.as_deref().unwrap_or(default_shell), &arguments).into()
 }
 
 fn cannot_start(program: &str, error: &std::io::Error) -> CliFailure {

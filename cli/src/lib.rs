@@ -92,6 +92,7 @@ mod request_tap;
 pub mod revoke;
 pub mod rtt;
 pub mod run;
+pub mod service;
 mod service_list;
 pub mod service_names;
 pub mod services;

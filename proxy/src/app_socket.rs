@@ -13,9 +13,10 @@ use std::time::Duration;
 use bytes::{Buf as _, BufMut, BytesMut};
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::TcpStream;
 use tokio_util::io::poll_read_buf;
 use weft_base::platform;
+use weft_base::platform::async_unix::UnixStream;
 
 use crate::tls::OutsideTlsStream;
 

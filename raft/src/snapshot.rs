@@ -261,7 +261,7 @@ impl SnapshotStore {
                     .as_ref()
                     .map_or((0, 0), |id| (term_of(id), id.index));
                 let named = root.join(format!("{term}-{index}-{}", self.next_serial()));
-                fs::rename(&dir, &named)?;
+                platform::rename(&dir, &named)?;
                 sync_directory(root)?;
                 SnapshotContent::File {
                     dir: named,
@@ -472,7 +472,7 @@ fn name_parts(path: &Path) -> Option<(u64, u64, u64)> {
 }
 
 fn sync_directory(dir: &Path) -> io::Result<()> {
-    File::open(dir)?.sync_all()
+    platform::sync_directory(dir)
 }
 
 #[cfg(test)]

@@ -422,7 +422,7 @@ fn count_acl_rows(metrics: &ServerMetrics, state: &CatalogState) {
 
 /// Opens a listening socket that is not yet registered with a runtime.
 fn listen(address: SocketAddr) -> io::Result<TcpListener> {
-    let listener = TcpListener::bind(address)?;
+    let listener = platform::bind_tcp(address)?;
     platform::set_backlog(&listener, LISTEN_BACKLOG)?;
     listener.set_nonblocking(true)?;
     Ok(listener)

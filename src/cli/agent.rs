@@ -433,6 +433,10 @@ pub(crate) fn start(args: AgentArgs) -> Result<AgentStart, CliFailure> {
     }
     weft_agent::take_over_from_consul(&config)
         .map_err(|why| CliFailure::new(CliExit::Config, format!("{why:#}")))?;
+    if let Some(dir) = &config.data_dir {
+        // Only an empty directory is restricted, so this must precede enrolment. The agent reports any problem later.
+        let _ = weft_base::platform::restrict_data_directory(dir);
+    }
     let enrolled =
         weft_agent::enrolment::enrolled(&request, &local_machine(), &config).map_err(|cause| {
             CliFailure::new(CliExit::Negative, format!("joining by token: {cause:#}"))

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use weft_base::platform::{PlatformFeature, Signal, SignalListener};
+use weft_base::platform::{self, PlatformFeature, ServiceNotification, Signal, SignalListener};
 use weft_capture::helper::{self, HelperConfig};
 use weft_cli::failure::{CliExit, CliFailure, CliResult, require_feature};
 use weft_config::stderr::note;
@@ -50,7 +50,7 @@ pub(crate) fn run(args: CaptureArgs) -> CliResult {
     helper::serve(config, |line| note!("{line}")).map_err(failed)?;
     note!("listening at {}", args.socket.display());
     // This notification is a no-op when not running under a service manager.
-    let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
+    let _ = platform::notify_service_manager(ServiceNotification::Ready(None));
     let waiting = async {
         // Handle SIGTERM explicitly, because PID 1 in a container ignores signals that have no handler.
         let mut terminate = SignalListener::new(Signal::TERM)?;

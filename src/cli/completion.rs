@@ -6,6 +6,7 @@
 use std::path::{Path, PathBuf};
 
 use clap_complete::Shell;
+use weft_base::platform::{SHELL_SYNTAX, ShellSyntax};
 use weft_cli::failure::{CliExit, CliFailure, CliResult};
 use weft_cli::output::{self, note};
 
@@ -16,7 +17,7 @@ const SHELLS: [Shell; 3] = [Shell::Bash, Shell::Zsh, Shell::Fish];
 #[derive(clap::Args)]
 #[command(
     after_help = "weft -autocomplete-install installs the scripts for bash, zsh and fish for the current user.\n\n\
-                  Examples:\n  weft completion bash > weft.bash\n  weft completion fish > weft.fish"
+                  Examples:\n  weft completion bash > weft.bash\n  weft completion fish > weft.fish\n  weft completion powershell > weft.ps1"
 )]
 pub(crate) struct CompletionArgs {
     /// Name of the shell
@@ -30,6 +31,8 @@ enum CompletionShell {
     Bash,
     Zsh,
     Fish,
+    #[value(name = "powershell", alias = "pwsh")]
+    PowerShell,
 }
 
 impl From<CompletionShell> for Shell {
@@ -38,6 +41,7 @@ impl From<CompletionShell> for Shell {
             CompletionShell::Bash => Self::Bash,
             CompletionShell::Zsh => Self::Zsh,
             CompletionShell::Fish => Self::Fish,
+            CompletionShell::PowerShell => Self::PowerShell,
         }
     }
 }
@@ -70,6 +74,12 @@ impl AutocompleteAction {
     }
 
     pub(crate) fn perform(self) -> CliResult {
+        if SHELL_SYNTAX == ShellSyntax::PowerShell {
+            let failure = CliFailure::usage("PowerShell has no directory for completions");
+            return Err(failure.hint(
+                "add this line to $PROFILE: weft completion powershell | Out-String | Invoke-Expression",
+            ));
+        }
         let homes = UserDirectories::of(&|name| std::env::var_os(name).map(PathBuf::from))?;
         for shell in SHELLS {
             let path = homes.path(shell);

@@ -1,7 +1,6 @@
 //! Tests for access control, using a fake token directory and a manual clock.
 
 use std::collections::HashMap;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -609,7 +608,7 @@ fn api_tokens_override_config_and_survive_restart() {
     access.set_token(TokenSlot::Dns, "dns").unwrap();
     access.reload(&configured("changed"));
     assert_eq!(&*access.token(TokenSlot::Agent), "from API");
-    let mode = std::fs::metadata(&file).unwrap().permissions().mode();
+    let mode = weft_base::platform::file_mode(&file).unwrap();
     assert_eq!(mode & 0o777, 0o600);
     let access = with_file(configured("changed"), &file);
     assert_eq!(&*access.token(TokenSlot::Agent), "from API");

@@ -154,7 +154,7 @@ impl RotatingAuditFile {
     fn rotate(&mut self, now: UnixMillis) -> io::Result<()> {
         self.current.file.sync_data()?;
         let name = self.next_rotated_path(now);
-        if let Err(error) = name.and_then(|name| fs::rename(&self.path, name)) {
+        if let Err(error) = name.and_then(|name| platform::rename(&self.path, &name)) {
             self.report_rotation(
                 &error,
                 "cannot rename the audit log; it grows until that is possible",
@@ -164,7 +164,7 @@ impl RotatingAuditFile {
         }
         self.current = CurrentAuditFile::open(&self.path, self.sink.mode, now)?;
         // Sync the directory to make the rename durable. Ignore errors, because not every file system supports this.
-        let _ = File::open(folder_of(&self.path)).and_then(|folder| folder.sync_all());
+        let _ = platform::sync_directory(folder_of(&self.path));
         if let Err(error) = self.remove_oldest() {
             self.report_rotation(&error, "cannot remove the oldest audit logs");
         }
@@ -224,9 +224,13 @@ impl RotatingAuditFile {
     /// Returns the length of the current file on disk, or `None` if it has been renamed or removed, for example by
     /// logrotate.
     fn length_on_disk(&self) -> Option<u64> {
-        match fs::metadata(&self.path) {
-            Ok(found) if FileIdentity::of(&found) == self.current.identity => Some(found.len()),
-            Ok(_) => None,
+        let length = || {
+            let is_current = FileIdentity::at(&self.path)? == self.current.identity;
+            let metadata = is_current.then(|| self.current.file.metadata());
+            Ok::<_, io::Error>(metadata.transpose()?.map(|found| found.len()))
+        };
+        match length() {
+            Ok(length) => length,
             Err(error) if error.kind() == ErrorKind::NotFound => None,
             // The open file is still writable even if its directory is inaccessible.
             Err(_) => Some(self.current.length),
@@ -272,7 +276,10 @@ impl CurrentAuditFile {
             return Err(io::Error::new(ErrorKind::InvalidInput, message));
         }
         // Fail only if another process holds the lock, so that file systems without lock support still work.
-        if matches!(file.try_lock(), Err(std::fs::TryLockError::WouldBlock)) {
+        if matches!(
+            platform::try_lock(&file),
+            Err(std::fs::TryLockError::WouldBlock)
+        ) {
             let message = "another agent writes to it; set a different path for one of the agents";
             return Err(io::Error::new(ErrorKind::ResourceBusy, message));
         }
@@ -283,8 +290,8 @@ impl CurrentAuditFile {
             created(&metadata)
         };
         Ok(Self {
+            identity: FileIdentity::of(&file)?,
             file,
-            identity: FileIdentity::of(&metadata),
             length,
             started: started.unwrap_or(now),
         })

@@ -4,7 +4,7 @@
 //! Consul's files are never modified, so that a rollback to Consul remains possible.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs::{self};
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
@@ -91,7 +91,7 @@ pub fn set_aside(data_dir: &Path) -> io::Result<()> {
     }
     let previous = data_dir.with_extension("previous");
     unless_missing(fs::remove_dir_all(&previous))?;
-    fs::rename(data_dir, previous)
+    platform::rename(data_dir, &previous)
 }
 
 /// Files copied from a Consul data directory, keyed by relative path. They contain the node ID, the gossip keys, and
@@ -182,14 +182,14 @@ impl ConsulAgentFiles {
         folders
             .rev()
             .try_for_each(|folder| platform::set_owner(&folder, user, group))?;
-        fs::rename(staging, target)
+        platform::rename(&staging, target)
     }
 }
 
 /// Reads a file. Returns `None` if `path` does not exist or is not a regular file.
 fn read_file(path: &Path, owner: Option<u32>) -> io::Result<Option<Vec<u8>>> {
     // Open in non-blocking mode, because opening a named pipe would block.
-    let opened = platform::open_without_blocking(File::options().read(true), path);
+    let opened = platform::open_without_blocking(platform::FileOptions::new().read(true), path);
     let Some(mut file) = unless_missing(opened)? else {
         return Ok(None);
     };

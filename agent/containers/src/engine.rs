@@ -74,7 +74,7 @@ pub(crate) struct ContainerEngine(Docker);
 
 impl ContainerEngine {
     pub(crate) async fn connect(socket: &Path) -> Result<Self, Error> {
-        let docker = Docker::connect_with_unix(
+        let docker = Docker::connect_with_socket(
             &socket.to_string_lossy(),
             TIMEOUT_SECONDS,
             API_DEFAULT_VERSION,
@@ -90,7 +90,7 @@ impl ContainerEngine {
             request
         });
         let version = unversioned.negotiate_version().await?.client_version();
-        Docker::connect_with_unix(&socket.to_string_lossy(), TIMEOUT_SECONDS, &version).map(Self)
+        Docker::connect_with_socket(&socket.to_string_lossy(), TIMEOUT_SECONDS, &version).map(Self)
     }
 
     /// Streams the engine's events, starting at `since` (Unix seconds).

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use weft_api::agent::own_tokens::OwnTokenEntry;
-use weft_base::{ShellCommand, shell_word};
+use weft_base::ShellCommand;
 
 use crate::diagnostic_check::DiagnosticCheck;
 use crate::facts::{AgentCheck, CheckFacts};
@@ -67,7 +67,12 @@ pub(crate) fn problem(token: &OwnTokenEntry, node: &str, fault: &str) -> CheckPr
         }
         "agent" => (
             "the token that this agent uses to register its node".to_owned(),
-            replace(&format!("-for-node={}", shell_word(node))),
+            replace(
+                ShellCommand::new("")
+                    .flag("for-node", node)
+                    .to_string()
+                    .trim_start(),
+            ),
         ),
         "dns" => (
             "the token that this agent uses for DNS queries".to_owned(),

@@ -54,6 +54,6 @@ impl DiscoveryContext {
 
     /// Resolves `path` relative to the user's home directory. Returns `None` if `HOME` is not set.
     pub(crate) fn in_home(&self, path: &str) -> Option<PathBuf> {
-        Some(PathBuf::from(self.variable(&["HOME"])?).join(path))
+        Some(PathBuf::from(self.variable(&["HOME", "USERPROFILE"])?).join(path))
     }
 }

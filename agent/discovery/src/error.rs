@@ -70,6 +70,6 @@ pub(crate) fn read_file(path: &Path) -> Result<String, DiscoveryError> {
         let cause = format!("it has {size} bytes; at most {FILE_BYTES_MAX} are read");
         return Err(DiscoveryError::file(path, cause));
     }
-    let text = std::fs::read_to_string(path).map_err(failed)?;
-    Ok(text.trim_start_matches('\u{feff}').to_owned())
+    let file = std::fs::File::open(path).map_err(failed)?;
+    weft_base::text_encoding::read_to_string(file).map_err(failed)
 }

@@ -6,7 +6,7 @@
 use std::io;
 use std::net::SocketAddr;
 
-use socket2::{Domain, Socket, Type};
+use socket2::{Socket, Type};
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
 use weft_base::platform::{self, PacketDestination};
@@ -117,15 +117,16 @@ impl DnsUdpSocket {
 /// configuration may list both `::` and `0.0.0.0`.
 pub(super) fn bind_socket(address: SocketAddr, kind: Type) -> io::Result<Socket> {
     let open = |only_v6: bool| -> io::Result<Socket> {
-        let socket = Socket::new(Domain::for_address(address), kind, None)?;
+        let socket = platform::new_socket(address, kind)?;
         if address.is_ipv6() {
             socket.set_only_v6(only_v6)?;
         }
         if kind == Type::STREAM {
-            // Allow binding while connections of the previous process are still closing.
-            socket.set_reuse_address(true)?;
+            platform::prepare_listener(&socket)?;
+        } else {
+            platform::prepare_udp_server(&socket)?;
         }
-        socket.bind(&address.into())?;
+        platform::bind(&socket, address)?;
         Ok(socket)
     };
     match open(false) {

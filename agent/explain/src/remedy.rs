@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use weft_api::config_entries::APPLIED_FROM;
 use weft_api::field_edit::FieldEdit;
+use weft_base::platform::{SHELL_SYNTAX, ShellSyntax};
 use weft_base::{ShellCommand, shell_comment};
 use weft_catalog::StateReader;
 use weft_catalog::config_entry::{Kind, ParsedConfigEntry};
@@ -131,14 +132,14 @@ pub(crate) fn change_entry(
 /// Returns a command that writes the config entry given as JSON.
 pub(crate) fn write_entry(text: &str) -> String {
     // Use `printf` if needed, because `echo` interprets backslashes in some shells.
-    let print = if text.contains('\\') {
+    let print = if text.contains('\\') && SHELL_SYNTAX == ShellSyntax::Posix {
         "printf %s"
     } else {
         "echo"
     };
     format!(
-        "{} | weft config write -",
-        ShellCommand::new(print).arg(text)
+        "{print} {} | weft config write -",
+        weft_base::shell_word(text)
     )
 }
 

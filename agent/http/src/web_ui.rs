@@ -318,8 +318,9 @@ mod tests {
         std::fs::create_dir_all(dir.join("img")).unwrap();
         std::fs::write(dir.join("img/a b.png"), "picture").unwrap();
         std::fs::write(place.path().join("secret"), "secret").unwrap();
-        std::os::unix::fs::symlink(place.path().join("secret"), dir.join("link")).unwrap();
-        std::os::unix::fs::symlink("img/a b.png", dir.join("inside")).unwrap();
+        weft_base::platform::create_symlink(&place.path().join("secret"), &dir.join("link"))
+            .unwrap();
+        weft_base::platform::create_symlink("img/a b.png".as_ref(), &dir.join("inside")).unwrap();
         let read = |name: &str| {
             let found = read_below(&dir, name).unwrap();
             found.map(|content| String::from_utf8(content).unwrap())

@@ -6,8 +6,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
-use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{mpsc, oneshot};
+use weft_base::platform::async_unix::{UnixListener, UnixStream};
 use weft_pod_records::node_files::{AGENT_SOCKET, PodSandbox, SANDBOXES};
 
 const REQUEST_BYTES_MAX: u64 = 256;
@@ -25,7 +25,7 @@ pub(crate) struct PluginRequest {
 /// Listens on the agent's socket in `dir` and forwards plugin requests to `requests`. Returns only if the socket cannot
 /// be opened.
 pub(crate) async fn serve(dir: &Path, requests: mpsc::Sender<PluginRequest>) -> io::Result<()> {
-    let listener = weft_capture::listen_privately(&dir.join(AGENT_SOCKET))?;
+    let listener = weft_base::platform::listen_privately(&dir.join(AGENT_SOCKET))?;
     listener.set_nonblocking(true)?;
     let listener = UnixListener::from_std(listener)?;
     loop {

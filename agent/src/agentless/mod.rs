@@ -20,8 +20,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use tokio::net::TcpListener;
 use weft_base::Backoff;
+use weft_base::platform;
 use weft_base::platform::{Signal, SignalListener};
 use weft_cluster::sidecar_node;
 use weft_discovery::{DiscoveryContext, EcsTask};
@@ -107,7 +107,7 @@ async fn serve(settings: &SidecarSettings, cloud: &DiscoveryContext) -> Result<(
     let mut signals = StopSignals::listen().context("cannot listen for signals")?;
     let health = SidecarHealth::new();
     if let Some(address) = settings.status {
-        let listener = TcpListener::bind(address).await;
+        let listener = platform::listen_tcp(address);
         let listener = listener
             .with_context(|| format!("WEFT_SIDECAR_STATUS_ADDRESS: cannot listen on {address}"))?;
         tokio::spawn(health.clone().serve(listener));

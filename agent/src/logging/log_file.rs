@@ -39,7 +39,11 @@ impl LogFile {
         let Some(configured) = &config.file else {
             return Ok(None);
         };
-        let path = if configured.as_os_str().to_string_lossy().ends_with('/') {
+        let path = if configured
+            .as_os_str()
+            .to_string_lossy()
+            .ends_with(std::path::is_separator)
+        {
             configured.join(DEFAULT_NAME)
         } else {
             configured.clone()
@@ -83,9 +87,9 @@ impl RotatingFile {
         }
         let (stem, ext) = self.name_parts();
         let stamp = self.clock.wall().get().saturating_mul(1_000_000);
-        std::fs::rename(
+        platform::rename(
             &self.path,
-            self.path.with_file_name(format!("{stem}-{stamp}{ext}")),
+            &self.path.with_file_name(format!("{stem}-{stamp}{ext}")),
         )?;
         self.file = append_to(&self.path)?;
         self.written = 0;

@@ -6,7 +6,7 @@
 use std::io::{self, Write};
 use std::time::Duration;
 
-use weft_base::platform::{self, AsFd};
+use weft_base::platform::{OutputStream, PolledOutput};
 
 /// Maximum time to wait for the reader to drain the pipe before dropping lines.
 const READER_TIMEOUT: Duration = Duration::from_millis(500);
@@ -15,19 +15,19 @@ const CHUNK_BYTES: usize = 4_096;
 
 /// A writer that drops lines while the output is full.
 pub(crate) struct BoundedOutput<F> {
-    output: F,
+    output: PolledOutput<F>,
     timeout: Duration,
     /// Lines dropped since the last successful write.
     dropped_lines: u64,
 }
 
-impl<F: AsFd> BoundedOutput<F> {
-    pub(crate) const fn new(output: F) -> Self {
-        Self {
-            output,
+impl<F: OutputStream> BoundedOutput<F> {
+    pub(crate) fn new(output: F) -> io::Result<Self> {
+        Ok(Self {
+            output: PolledOutput::new(output)?,
             timeout: READER_TIMEOUT,
             dropped_lines: 0,
-        }
+        })
     }
 
     /// Returns `true` if [`CHUNK_BYTES`] bytes can be written without blocking, waiting up to the reader timeout.
@@ -38,7 +38,7 @@ impl<F: AsFd> BoundedOutput<F> {
         } else {
             Duration::ZERO
         };
-        platform::wait_until_writable(&self.output, timeout)
+        self.output.wait_until_writable(timeout)
     }
 
     /// Returns whether the whole line was written.
@@ -49,7 +49,7 @@ impl<F: AsFd> BoundedOutput<F> {
                 if !self.has_room() {
                     return Ok(false);
                 }
-                match platform::write_unbuffered(&self.output, rest) {
+                match self.output.write(rest) {
                     Ok(written) => rest = rest.get(written..).unwrap_or_default(),
                     Err(error)
                         if matches!(
@@ -64,7 +64,7 @@ impl<F: AsFd> BoundedOutput<F> {
     }
 }
 
-impl<F: AsFd> Write for BoundedOutput<F> {
+impl<F: OutputStream> Write for BoundedOutput<F> {
     /// Writes one complete line. A dropped line is reported as written.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         if self.dropped_lines > 0 {
@@ -98,7 +98,7 @@ mod tests {
     #[test]
     fn stalled_reader_causes_lines_to_be_dropped_and_counted() {
         let (mut reader, writer) = io::pipe().unwrap();
-        let mut output = BoundedOutput::new(writer);
+        let mut output = BoundedOutput::new(writer).unwrap();
         output.timeout = Duration::from_millis(1);
         // Write far more than the pipe's capacity.
         for number in 0..100_000 {
@@ -124,7 +124,10 @@ mod tests {
     fn write_fails_when_reader_is_closed() {
         let (reader, writer) = io::pipe().unwrap();
         drop(reader);
-        let error = BoundedOutput::new(writer).write(b"line\n").unwrap_err();
+        let error = BoundedOutput::new(writer)
+            .unwrap()
+            .write(b"line\n")
+            .unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::BrokenPipe);
     }
 }

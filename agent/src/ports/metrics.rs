@@ -7,8 +7,8 @@ use std::sync::Arc;
 use anyhow::Context as _;
 use futures::FutureExt as _;
 use http::{Response, StatusCode};
-use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
+use weft_base::platform;
 use weft_http::InProcessApi;
 
 use crate::ports::status_server;
@@ -24,7 +24,7 @@ pub(crate) async fn start(
     stop: &CancellationToken,
 ) -> anyhow::Result<()> {
     for address in addresses {
-        let listener = TcpListener::bind(address).await.with_context(|| {
+        let listener = platform::listen_tcp(*address).with_context(|| {
             format!(
                 "cannot listen on {address} for metrics; choose another port with ports.metrics"
             )

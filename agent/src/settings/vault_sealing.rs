@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use sd_notify::NotifyState;
+use weft_base::platform::{self, ServiceNotification};
 use weft_base::{Backoff, durable_file};
 use weft_config::RuntimeConfig;
 use weft_identity::Secret;
@@ -155,10 +155,10 @@ where
             weft_config::stderr::note!("{text}");
         }
         // This is a no-op without a service manager.
-        let _ = sd_notify::notify(&[
-            NotifyState::Status(&text),
-            NotifyState::ExtendTimeoutUsec(START_EXTENSION_MICROS),
-        ]);
+        let _ = platform::notify_service_manager(ServiceNotification::StillStarting {
+            status: &text,
+            for_micros: START_EXTENSION_MICROS,
+        });
         tokio::time::sleep(backoff.fail()).await;
     }
 }

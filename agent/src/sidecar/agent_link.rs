@@ -9,13 +9,14 @@ use std::time::Duration;
 use anyhow::Context as _;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio_rustls::TlsConnector;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::Endpoint;
 use weft_base::Backoff;
+use weft_base::platform::async_unix::UnixStream;
 use weft_proto::v1;
 use weft_proto::v1::sidecars_client::SidecarsClient;
 

@@ -14,9 +14,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
+use weft_base::platform;
 use weft_base::platform::{Signal, SignalListener};
 use weft_proto::clock::Clock;
 use weft_proxy::data_plane::DataPlane;
@@ -86,7 +86,7 @@ async fn serve(
     let mut terminate = SignalListener::new(Signal::TERM)?;
     let status = Arc::new(SidecarStatus::new(&bootstrap.labels));
     for (address, paths) in bootstrap.status_ports {
-        let listener = TcpListener::bind(address).await;
+        let listener = platform::listen_tcp(address);
         let listener = listener
             .with_context(|| format!("cannot listen at {address} for {}", paths.join(", ")))?;
         tokio::spawn(status.clone().serve(listener, paths));

@@ -16,7 +16,7 @@ use prometheus_client::registry::Registry;
 use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpStream, UnixListener};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_rustls::TlsAcceptor;
 use tokio_stream::wrappers::ReceiverStream;
@@ -24,6 +24,7 @@ use tokio_stream::{Stream, StreamExt as _};
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Server;
 use weft_base::platform;
+use weft_base::platform::async_unix::UnixListener;
 use weft_proto::v1::sidecars_server::SidecarsServer;
 
 use super::connection::{ByteStream, CertificateCheck, GrpcConnection};
@@ -188,9 +189,9 @@ impl std::fmt::Display for GrpcAddress {
 impl GrpcListener {
     async fn bind(address: &GrpcAddress) -> io::Result<Self> {
         Ok(match address {
-            GrpcAddress::Tcp(address) => Self::Tcp(TcpListener::bind(address).await?, None),
+            GrpcAddress::Tcp(address) => Self::Tcp(platform::listen_tcp(*address)?, None),
             GrpcAddress::Tls(address, tls) => {
-                Self::Tcp(TcpListener::bind(address).await?, Some(tls.clone()))
+                Self::Tcp(platform::listen_tcp(*address)?, Some(tls.clone()))
             }
             GrpcAddress::Unix(path, mode) => {
                 let listener = platform::bind_unix_listener(path, *mode).await?;

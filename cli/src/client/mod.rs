@@ -348,7 +348,11 @@ impl AgentHttpClient {
                     ..
                 } => send_over(tls.connect(tcp(host, *port).await?).await?, request).await,
                 AgentAddress::Unix(path) => {
-                    send_over(tokio::net::UnixStream::connect(path).await?, request).await
+                    send_over(
+                        weft_base::platform::async_unix::UnixStream::connect(path).await?,
+                        request,
+                    )
+                    .await
                 }
             }
         };

@@ -48,7 +48,7 @@ impl AgentTlsConnector {
         let identity = match (&files.cert, &files.key) {
             (None, None) => None,
             (Some(cert), Some(key)) => {
-                let private = PrivateKeyDer::from_pem_file(key)
+                let private = PrivateKeyDer::from_pem_slice(&read_pem(key)?)
                     .map_err(|error| unusable_file(key, &error))?;
                 Some((certificates(cert)?, private))
             }
@@ -109,6 +109,10 @@ impl TlsFiles {
                     .find(|path| path.is_file()),
             );
         }
+        if paths.is_empty() && self.ca_path.is_none() {
+            // Windows keeps its CA certificates in a store instead of a file.
+            return Ok(rustls_native_certs::load_native_certs().certs);
+        }
         let mut roots = Vec::new();
         for path in &paths {
             roots.extend(certificates(path)?);
@@ -118,9 +122,14 @@ impl TlsFiles {
 }
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, CliFailure> {
-    let all = CertificateDer::pem_file_iter(path).map_err(|error| unusable_file(path, &error))?;
-    all.collect::<Result<_, _>>()
+    CertificateDer::pem_slice_iter(&read_pem(path)?)
+        .collect::<Result<_, _>>()
         .map_err(|error| unusable_file(path, &error))
+}
+
+fn read_pem(path: &Path) -> Result<Vec<u8>, CliFailure> {
+    let bytes = std::fs::read(path).map_err(|error| unusable_file(path, &error))?;
+    Ok(weft_base::text_encoding::without_byte_order_mark(bytes))
 }
 
 fn unusable_file(path: &Path, error: &dyn std::fmt::Display) -> CliFailure {

@@ -22,6 +22,7 @@ use percent_encoding::percent_decode_str;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream};
+use weft_base::platform::URL_OPENER;
 use weft_proto::ids::new_uuid;
 
 use super::post;
@@ -84,8 +85,8 @@ pub(super) async fn log_in(
 fn open_browser(url: &str) {
     // Only open HTTP(S) URLs, because other schemes could launch arbitrary programs.
     if url.starts_with("https://") || url.starts_with("http://") {
-        let mut command = std::process::Command::new(weft_base::platform::URL_OPENER);
-        command.arg(url).stdin(Stdio::null());
+        let mut command = std::process::Command::new(URL_OPENER[0]);
+        command.args(&URL_OPENER[1..]).arg(url).stdin(Stdio::null());
         let _ = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn();
     }
 }

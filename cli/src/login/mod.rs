@@ -185,8 +185,6 @@ async fn log_out(client: AgentHttpClient) -> CliResult {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::PermissionsExt as _;
-
     use super::*;
 
     #[test]
@@ -196,7 +194,7 @@ mod tests {
         let token = json!({"AccessorID": "a1", "SecretID": "s1"});
         output_token(OutputFormat::Table, Some(&sink), token).unwrap();
         assert_eq!(std::fs::read_to_string(&sink).unwrap(), "s1");
-        let mode = std::fs::metadata(&sink).unwrap().permissions().mode();
+        let mode = weft_base::platform::file_mode(&sink).unwrap();
         assert_eq!(mode & 0o777, 0o600);
     }
 

@@ -5,7 +5,6 @@
 
 use std::cell::Cell;
 use std::io::{ErrorKind, IsTerminal};
-use std::process::Command;
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
@@ -70,11 +69,9 @@ impl<'a> RunningProgram<'a> {
         }
         let unrelated = ProcessTree::read(&[], &[]).pids();
         let name = &args.program[0];
-        let child = Command::new(name)
-            .args(&args.program[1..])
-            .envs(upstreams.iter().flat_map(LocalUpstream::variables))
-            .spawn();
-        let child = child.map_err(|why| {
+        let mut command = platform::program_command(name, &args.program[1..]);
+        command.envs(upstreams.iter().flat_map(LocalUpstream::variables));
+        let main = platform::spawn_supervised(&mut command).map_err(|why| {
             let hint = match why.kind() {
                 ErrorKind::NotFound if name.contains(' ') => {
                     "pass the program and its arguments as separate words, or use sh -c"
@@ -88,7 +85,7 @@ impl<'a> RunningProgram<'a> {
         })?;
         Ok(Self {
             args,
-            main: vec![Pid::from_child(&child)],
+            main: vec![main],
             unrelated,
             signaled: Vec::new(),
             stopping: Vec::new(),

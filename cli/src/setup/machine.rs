@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
-use std::net::{IpAddr, TcpListener};
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use weft_base::{ShellCommand, platform};
@@ -97,7 +97,7 @@ fn own_program() -> Result<String, CliFailure> {
     let path = std::env::current_exe()
         .and_then(std::fs::canonicalize)
         .map_err(|error| refusal(format!("cannot find the path of this program: {error}")))?;
-    let mode = |path: &Path| Some(platform::file_mode(&std::fs::metadata(path).ok()?));
+    let mode = |path: &Path| platform::file_mode(path).ok();
     match program_problem(&path, mode) {
         None => Ok(path.to_string_lossy().into_owned()),
         Some(problem) => {
@@ -268,7 +268,7 @@ pub(super) fn effective_config(
 
 /// Fails if the agent's ports are already in use. Another agent on these ports would also respond to the readiness
 /// check instead of the new service.
-pub(super) fn require_free_ports(config: &RuntimeConfig) -> CliResult {
+pub(crate) fn require_free_ports(config: &RuntimeConfig) -> CliResult {
     let mut addresses = vec![config.network.serf_lan];
     if !systemd::is_active("weft-http.socket") {
         for address in &config.network.http {
@@ -278,11 +278,15 @@ pub(super) fn require_free_ports(config: &RuntimeConfig) -> CliResult {
         }
     }
     for address in addresses {
-        if TcpListener::bind(address).is_err_and(|error| error.kind() == ErrorKind::AddrInUse) {
+        if platform::bind_tcp(address).is_err_and(|error| error.kind() == ErrorKind::AddrInUse) {
             return Err(refusal(format!(
                 "another program, probably an agent, is listening on {address}"
             ))
-            .hint("stop that program first; to replace a Consul agent, use `weft migrate host`"));
+            .hint(if platform::PlatformFeature::HostMigration.is_supported() {
+                "stop that program first; to replace a Consul agent, use `weft migrate host`"
+            } else {
+                "stop that program first"
+            }));
         }
     }
     Ok(())

@@ -6,7 +6,7 @@
 mod layout;
 mod machine;
 mod plan;
-mod readiness;
+pub(crate) mod readiness;
 mod report;
 mod source;
 pub(crate) mod systemd;
@@ -20,11 +20,14 @@ use std::time::Duration;
 use weft_base::{durable_file, platform};
 use weft_proto::clock::{Clock as _, SystemClock};
 
-use crate::failure::{CliExit, CliFailure, CliResult};
+use crate::failure::{CliExit, CliFailure, CliResult, require_feature};
 use crate::output::FormatArgs;
 use machine::InstalledFiles;
+pub(crate) use machine::require_free_ports;
 use plan::{PlannedFile, ServiceAction, SetupPlan};
+pub(crate) use source::JoinTokenInput;
 use source::SetupSource;
+use systemd::UnitStatus;
 
 /// Run weft on this machine as a systemd service
 ///
@@ -59,6 +62,7 @@ pub struct SetupArgs {
 }
 
 pub fn run(args: SetupArgs) -> CliResult {
+    require_feature("weft setup", platform::PlatformFeature::SystemdSetup)?;
     let root = Path::new("/");
     let source = SetupSource::read(args.directory.as_deref(), args.join_token_file.as_deref())?;
     let host = machine::inspect_host(&source, args.dns)?;
@@ -66,7 +70,7 @@ pub fn run(args: SetupArgs) -> CliResult {
     let config = machine::effective_config(root, &installed, &source)?;
     let plan = SetupPlan::new(&source, &config, &installed, &host)?;
     if host.service.is_stopped() {
-        machine::require_free_ports(&config)?;
+        require_free_ports(&config)?;
     }
     let format = args.format.output;
     if args.dry_run {
@@ -78,7 +82,8 @@ pub fn run(args: SetupArgs) -> CliResult {
     activate(&plan)?;
     report::print_changes(&plan, format)?;
     crate::block_on(pin!(async {
-        match readiness::wait(&config, args.timeout).await {
+        let status = || UnitStatus::read(layout::SERVICE).map_err(|error| error.to_string());
+        match readiness::wait(&config, args.timeout, status).await {
             Ok(outcome) => report::print_outcome(&plan, &outcome, format),
             Err(failure) => Err(with_journal(&failure, started.get())),
         }

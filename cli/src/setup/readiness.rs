@@ -12,7 +12,6 @@ use weft_config::RuntimeConfig;
 use weft_config::runtime::{BootstrapSetting, ListenAddr};
 use weft_proto::clock::{Clock as _, SystemClock};
 
-use super::layout::SERVICE;
 use super::systemd::UnitStatus;
 use crate::client::{AgentHttpClient, ClientArgs};
 use crate::failure::{CliExit, CliFailure};
@@ -24,7 +23,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum SetupOutcome {
+pub(crate) enum SetupOutcome {
     /// The cluster has a leader.
     Ready,
     /// The agent is running. Its leader cannot be checked, because the HTTP API is disabled.
@@ -38,15 +37,16 @@ pub(super) enum SetupOutcome {
 }
 
 /// Waits for the agent to become ready. Fails if the agent stops or is not ready within `limit`.
-pub(super) async fn wait(
+pub(crate) async fn wait(
     config: &RuntimeConfig,
     limit: Duration,
+    service_status: impl Fn() -> Result<UnitStatus, String>,
 ) -> Result<SetupOutcome, CliFailure> {
     let client = local_client(config)?;
     let clock = SystemClock::new();
     let mut progress = TimedProgress::new("Waiting for the agent", limit);
     let result = loop {
-        let status = match UnitStatus::read(SERVICE) {
+        let status = match service_status() {
             Ok(status) if !status.is_stopped() => status,
             Ok(_) => {
                 break Err(CliFailure::new(
@@ -54,7 +54,7 @@ pub(super) async fn wait(
                     "the agent failed to start",
                 ));
             }
-            Err(error) => break Err(CliFailure::new(CliExit::Negative, error.to_string())),
+            Err(error) => break Err(CliFailure::new(CliExit::Negative, error)),
         };
         let state = match &client {
             Some(client) => probe(client, config).await,

@@ -38,9 +38,9 @@ pub(super) struct ServerDirectory {
     pub(super) has_ca_key: bool,
 }
 
-pub(super) struct JoinTokenInput {
+pub(crate) struct JoinTokenInput {
     pub(super) file: PathBuf,
-    pub(super) text: String,
+    pub(crate) text: String,
     pub(super) token: JoinToken,
 }
 
@@ -86,7 +86,7 @@ impl SetupSource {
 }
 
 impl JoinTokenInput {
-    fn read(file: &Path) -> Result<Self, CliFailure> {
+    pub(crate) fn read(file: &Path) -> Result<Self, CliFailure> {
         let (name, text) = if file == Path::new("-") {
             let text = weft_config::read_text_from(io::stdin().lock());
             ("standard input".to_owned(), text)

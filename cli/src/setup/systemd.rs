@@ -58,7 +58,7 @@ pub(super) fn journal_since(unix_seconds: u64) -> String {
 
 /// The state of a service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum UnitStatus {
+pub(crate) enum UnitStatus {
     /// The service is inactive, or has no unit.
     Stopped,
     /// The service has a start job, or has not reported readiness yet.

@@ -168,8 +168,7 @@ fn server_config_paths_point_to_installed_files() {
         assert!(installed.has(&file), "{file:?}");
     }
     assert!(installed.has("/etc/weft.d/server-signer-key.pem"));
-    let mode =
-        |path| weft_base::platform::file_mode(&machine.path(path).metadata().unwrap()) & 0o777;
+    let mode = |path| weft_base::platform::file_mode(&machine.path(path)).unwrap();
     assert_eq!(
         [mode(CONFIG), mode(SEALING_KEY_FILE), mode(UNIT)],
         [0o600, 0o600, 0o644]

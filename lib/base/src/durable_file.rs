@@ -18,14 +18,16 @@ pub fn write(path: &Path, content: &[u8]) -> io::Result<()> {
 pub fn write_with_mode(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     let (file, temporary) = write_temporary(path, content, mode)?;
     file.sync_all()?;
-    fs::rename(temporary, path)?;
+    drop(file);
+    platform::rename(&temporary, path)?;
     sync_parent(path)
 }
 
 /// Like [`write()`], but does not sync to disk. Suitable for caches that can detect corruption after a power failure.
 pub fn write_unsynced(path: &Path, content: &[u8]) -> io::Result<()> {
-    let (_, temporary) = write_temporary(path, content, 0o600)?;
-    fs::rename(temporary, path)
+    let (file, temporary) = write_temporary(path, content, 0o600)?;
+    drop(file);
+    platform::rename(&temporary, path)
 }
 
 /// Removes the file and syncs its directory, so that the removal survives a power failure.
@@ -57,7 +59,7 @@ fn write_temporary(path: &Path, content: &[u8], mode: u32) -> io::Result<(File, 
 }
 
 fn sync_parent(path: &Path) -> io::Result<()> {
-    File::open(parent(path))?.sync_all()
+    platform::sync_directory(parent(path))
 }
 
 fn parent(path: &Path) -> &Path {
@@ -76,12 +78,12 @@ mod tests {
         let other = dir.path().join("other");
         let path = dir.path().join("key");
         fs::write(&other, "unchanged").unwrap();
-        std::os::unix::fs::symlink(&other, dir.path().join(".key.new")).unwrap();
+        platform::create_symlink(&other, &dir.path().join(".key.new")).unwrap();
 
         write(&path, b"secret").unwrap();
 
         assert_eq!(fs::read_to_string(&other).unwrap(), "unchanged");
-        assert_eq!(platform::file_mode(&fs::metadata(&path).unwrap()), 0o600);
+        assert_eq!(platform::file_mode(&path).unwrap(), 0o600);
         remove(&path).unwrap();
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
     }

@@ -1,7 +1,6 @@
 //! Small utilities shared by many crates.
 //!
 //! This crate contains no weft-specific domain logic, reads no clocks and spawns no tasks.
-#![forbid(unsafe_code)]
 
 pub mod address;
 mod backoff;
@@ -18,6 +17,7 @@ mod plural;
 mod rate_limit;
 mod shell;
 pub mod terminal;
+pub mod text_encoding;
 pub mod url;
 
 pub use backoff::{Backoff, jittered};

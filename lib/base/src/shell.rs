@@ -3,12 +3,16 @@
 //! Names, ids and paths may be controlled by other users. Each value is quoted so that it reaches the program as one
 //! unchanged argument, without being expanded by the shell or parsed as a flag.
 
+mod powershell;
+
 use std::borrow::Cow;
 use std::fmt::{self, Display, Write as _};
 
+use crate::platform::{SHELL_SYNTAX, ShellSyntax};
 use crate::terminal::is_terminal_control;
 
-/// A command line for a POSIX shell. [`Display`] prints it on one line, without control characters.
+/// A command line for this platform's shell: a POSIX shell, or PowerShell on Windows. [`Display`] prints it on one line,
+/// without control characters.
 ///
 /// For example, `ShellCommand::new("weft tap").arg("db").flag("from", "my app")` prints `weft tap db -from='my app'`.
 /// Arguments are printed in the order they were added. However, if any positional argument starts with a dash, all
@@ -23,9 +27,12 @@ pub struct ShellCommand {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Part {
-    /// A flag and its value, already quoted.
-    Flag(String),
-    /// A positional argument, not yet quoted.
+    /// `-name=value`
+    Flag(&'static str, String),
+    /// `-name value`
+    SpacedFlag(&'static str, String),
+    /// `-name`
+    Switch(&'static str),
     Positional(String),
 }
 
@@ -47,8 +54,7 @@ impl ShellCommand {
 
     /// Adds `-name=value`.
     pub fn flag(mut self, name: &'static str, value: impl Display) -> Self {
-        let flag = format!("-{name}={}", shell_word(&value.to_string()));
-        self.parts.push(Part::Flag(flag));
+        self.parts.push(Part::Flag(name, value.to_string()));
         self
     }
 
@@ -58,14 +64,13 @@ impl ShellCommand {
         if value.starts_with('-') {
             return self.flag(name, value);
         }
-        let flag = format!("-{name} {}", shell_word(&value));
-        self.parts.push(Part::Flag(flag));
+        self.parts.push(Part::SpacedFlag(name, value));
         self
     }
 
     /// Adds `-name`, a flag without a value.
     pub fn switch(mut self, name: &'static str) -> Self {
-        self.parts.push(Part::Flag(format!("-{name}")));
+        self.parts.push(Part::Switch(name));
         self
     }
 
@@ -74,31 +79,62 @@ impl ShellCommand {
         self.comment = Some(shell_comment(&text.to_string()));
         self
     }
+
+    fn render(&self, syntax: ShellSyntax) -> String {
+        let is_legacy =
+            syntax == ShellSyntax::PowerShell && self.parts.iter().any(Part::needs_legacy_passing);
+        let quote = |text: &str| match syntax {
+            ShellSyntax::Posix => posix_word(text).into_owned(),
+            ShellSyntax::PowerShell if is_legacy => {
+                powershell::word(&powershell::escape_for_legacy_passing(text)).into_owned()
+            }
+            ShellSyntax::PowerShell => powershell::word(text).into_owned(),
+        };
+        let looks_like_flag =
+            |part: &Part| matches!(part, Part::Positional(value) if value.starts_with('-'));
+        let needs_separator = self.parts.iter().any(looks_like_flag);
+        let mut words = vec![self.program.to_owned()];
+        let mut after_separator = vec!["--".to_owned()];
+        for part in &self.parts {
+            match part {
+                Part::Flag(name, value) if syntax == ShellSyntax::Posix => {
+                    words.push(format!("-{name}={}", quote(value)));
+                }
+                Part::Flag(name, value) => words.push(quote(&format!("-{name}={value}"))),
+                Part::SpacedFlag(name, value) => words.push(format!("-{name} {}", quote(value))),
+                Part::Switch(name) => words.push(format!("-{name}")),
+                Part::Positional(value) if needs_separator => after_separator.push(quote(value)),
+                Part::Positional(value) => words.push(quote(value)),
+            }
+        }
+        if needs_separator {
+            words.append(&mut after_separator);
+        }
+        let mut line = words.join(" ");
+        if is_legacy {
+            line = format!("& {{ {}; {line} }}", powershell::LEGACY_PASSING);
+        }
+        match &self.comment {
+            Some(comment) => format!("{line} {comment}"),
+            None => line,
+        }
+    }
+}
+
+impl Part {
+    fn needs_legacy_passing(&self) -> bool {
+        match self {
+            Self::Flag(_, value) | Self::SpacedFlag(_, value) | Self::Positional(value) => {
+                powershell::needs_legacy_passing(value)
+            }
+            Self::Switch(_) => false,
+        }
+    }
 }
 
 impl Display for ShellCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let looks_like_flag =
-            |part: &Part| matches!(part, Part::Positional(value) if value.starts_with('-'));
-        let needs_separator = self.parts.iter().any(looks_like_flag);
-        let mut after_separator = Vec::new();
-        f.write_str(self.program)?;
-        for part in &self.parts {
-            match part {
-                Part::Flag(flag) => write!(f, " {flag}")?,
-                Part::Positional(value) if needs_separator => {
-                    after_separator.push(shell_word(value));
-                }
-                Part::Positional(value) => write!(f, " {}", shell_word(value))?,
-            }
-        }
-        if needs_separator {
-            write!(f, " -- {}", after_separator.join(" "))?;
-        }
-        match &self.comment {
-            Some(comment) => write!(f, " {comment}"),
-            None => Ok(()),
-        }
+        f.write_str(&self.render(SHELL_SYNTAX))
     }
 }
 
@@ -112,6 +148,13 @@ impl From<ShellCommand> for String {
 /// a leading dash.
 #[must_use]
 pub fn shell_word(text: &str) -> Cow<'_, str> {
+    match SHELL_SYNTAX {
+        ShellSyntax::Posix => posix_word(text),
+        ShellSyntax::PowerShell => powershell::word(text),
+    }
+}
+
+fn posix_word(text: &str) -> Cow<'_, str> {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:=@%+,".contains(c);
     // Quote words that start with `=`, because zsh expands `=name` to the path of a program.
     if !text.is_empty() && !text.starts_with('=') && text.chars().all(is_plain) {
@@ -169,7 +212,10 @@ mod tests {
 
     /// Runs `command` in bash and returns the arguments that `program` receives.
     fn arguments(command: &ShellCommand) -> Vec<String> {
-        let script = format!("program() {{ printf '%s\\0' \"$@\"; }}\n{command}");
+        let script = format!(
+            "program() {{ printf '%s\\0' \"$@\"; }}\n{}",
+            command.render(ShellSyntax::Posix)
+        );
         let mut bash = std::process::Command::new("bash");
         let output = bash.args(["-c", &script]).output().unwrap();
         assert!(output.status.success(), "{command}: {output:?}");

@@ -139,8 +139,6 @@ fn parse_string_list(text: &str) -> Option<Vec<&str>> {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::PermissionsExt as _;
-
     use super::*;
 
     const KEY: &str = "AQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQE=";
@@ -159,7 +157,7 @@ mod tests {
         ring.install(KeyringKey::generate().unwrap()).unwrap();
         file.save(&ring).unwrap();
         assert_eq!(file.load().unwrap(), Some(ring.clone()));
-        let mode = std::fs::metadata(&path).unwrap().permissions().mode();
+        let mode = weft_base::platform::file_mode(&path).unwrap();
         assert_eq!(mode & 0o777, 0o600);
         std::fs::write(path.with_file_name(".local.keyring.new"), "left behind").unwrap();
         file.save(&ring).unwrap();

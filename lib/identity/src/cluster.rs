@@ -511,7 +511,6 @@ mod tests {
     use super::*;
     use crate::certificate::CertificateFields;
     use crate::tls::{TlsContext, TlsSettings};
-    use std::os::unix::fs::PermissionsExt as _;
     use weft_proto::clock::{Clock as _, SystemClock};
 
     fn planned_servers(names: &[(&str, Option<&str>)]) -> Vec<PlannedServer> {
@@ -523,7 +522,7 @@ mod tests {
     }
 
     fn mode(path: &Path) -> u32 {
-        std::fs::metadata(path).unwrap().permissions().mode() & 0o777
+        weft_base::platform::file_mode(path).unwrap()
     }
 
     #[test]

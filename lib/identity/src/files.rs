@@ -5,7 +5,8 @@ use std::io::{self, ErrorKind, Read as _};
 use std::path::Path;
 
 use weft_base::ShellCommand;
-use weft_base::platform;
+use weft_base::platform::{self, ShellSyntax};
+
 /// Mode for files that contain private keys.
 pub const PRIVATE_FILE: u32 = 0o600;
 /// Mode for files that contain no secrets.
@@ -33,7 +34,13 @@ impl FileError {
         let remedy = match cause.kind() {
             ErrorKind::PermissionDenied => format!(
                 ": permission denied; make it accessible to the user weft runs as ({})",
-                ShellCommand::new("chown weft").arg(path.display())
+                match platform::SHELL_SYNTAX {
+                    ShellSyntax::Posix => ShellCommand::new("chown weft").arg(path.display()),
+                    ShellSyntax::PowerShell => ShellCommand::new("icacls")
+                        .arg(path.display())
+                        .arg("/grant")
+                        .arg(r"NT SERVICE\weft:M"),
+                }
             ),
             ErrorKind::NotFound => {
                 ": no such file or directory; check the path in the configuration".to_owned()
@@ -87,21 +94,16 @@ pub fn read(path: &Path) -> Result<Vec<u8>, FileError> {
             "larger than 1 MiB",
         )));
     }
-    // Strip the byte-order mark that some editors add, because it would hide the first PEM block from the parser.
-    if bytes.starts_with("\u{feff}".as_bytes()) {
-        bytes.drain(..3);
-    }
-    Ok(bytes)
+    // A byte-order mark or UTF-16 would hide the PEM blocks from the parser.
+    Ok(weft_base::text_encoding::without_byte_order_mark(bytes))
 }
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::PermissionsExt as _;
-
     use super::*;
 
     fn mode(path: &Path) -> u32 {
-        std::fs::metadata(path).unwrap().permissions().mode() & 0o777
+        platform::file_mode(path).unwrap()
     }
 
     #[test]

@@ -535,7 +535,6 @@ mod tests {
 
     #[test]
     fn file_names_and_numbering_match_consul() {
-        use std::os::unix::fs::PermissionsExt as _;
         let root = tempfile::tempdir().unwrap();
         let ca = write_ca(root.path(), &CaRequest::new("consul"), NOW).unwrap();
         assert!(ca.0.ends_with("consul-agent-ca.pem") && ca.1.ends_with("consul-agent-ca-key.pem"));
@@ -554,7 +553,7 @@ mod tests {
                 pair.1
                     .ends_with(format!("dc1-server-consul-{number}-key.pem"))
             );
-            let mode = std::fs::metadata(&pair.1).unwrap().permissions().mode();
+            let mode = weft_base::platform::file_mode(&pair.1).unwrap();
             assert_eq!(mode & 0o777, 0o600);
         }
         let cli = CertRequest::new(CertKind::Cli, "dc1", "consul");

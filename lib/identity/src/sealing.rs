@@ -318,42 +318,26 @@ fn key_material(line: &str) -> Secret<Vec<u8>> {
 /// Checks the location and permissions of the key file at `path`. Returns a description of the problem, or `None` if
 /// the file is adequately protected.
 fn key_file_exposure(path: &Path, data_dir: &Path) -> Result<Option<String>, FileError> {
-    let real_path = |path: &Path| {
-        path.canonicalize()
-            .and_then(|real| Ok((real.metadata()?, real)))
-    };
-    let (access, key_file) =
-        real_path(path).map_err(|cause| FileError::new("read", path, cause))?;
-    let (directory, data_dir) = match real_path(data_dir) {
-        Ok((directory, real)) => (Some(directory), Some(real)),
+    let unreadable = |cause| FileError::new("read", path, cause);
+    let key_file = path.canonicalize().map_err(unreadable)?;
+    let data_dir = match data_dir.canonicalize() {
+        Ok(real) => Some(real),
         // The data directory does not exist before the first start.
-        Err(cause) if cause.kind() == std::io::ErrorKind::NotFound => (None, None),
+        Err(cause) if cause.kind() == std::io::ErrorKind::NotFound => None,
         Err(cause) => return Err(FileError::new("read", data_dir, cause)),
     };
-    if data_dir.is_some_and(|data_dir| key_file.starts_with(data_dir)) {
+    if data_dir
+        .as_ref()
+        .is_some_and(|data_dir| key_file.starts_with(data_dir))
+    {
         let problem = "is in data_dir, so that every copy of that directory contains the key for its secrets; move it elsewhere";
         return Ok(Some(problem.to_owned()));
     }
-    // Allow group read on a root-owned file, because a non-root service can read it only through its group or a POSIX
-    // ACL, which shows up as group permissions. systemd passes credentials this way (see "Credentials" in
-    // systemd.exec(5)).
-    let service_user = directory
-        .as_ref()
-        .map_or_else(platform::effective_user, platform::file_owner);
-    let is_of_root = platform::file_owner(&access) == 0 && service_user != 0;
-    let allowed = if is_of_root { 0o640 } else { 0o600 };
-    let mode = platform::file_mode(&access);
-    Ok((mode & 0o077 & !allowed != 0).then(|| {
-        let path = path.display();
-        format!("can be used by others (mode {mode:04o}); run chmod {allowed:o} {path}")
-    }))
+    platform::secret_exposure(path, data_dir.as_deref()).map_err(unreadable)
 }
 
 #[cfg(test)]
 mod tests {
-    use std::fs::Permissions;
-    use std::os::unix::fs::PermissionsExt as _;
-
     use super::*;
 
     const KEY: &str = "AQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQE=";
@@ -465,10 +449,10 @@ mod tests {
         let outside = root.path().join("key");
         let inside = data_dir.join("key");
         let linked = root.path().join("linked");
-        std::os::unix::fs::symlink(&inside, &linked).unwrap();
+        platform::create_symlink(&inside, &linked).unwrap();
         let load = |path: &Path, mode: u32| {
             std::fs::write(path, KEY).unwrap();
-            std::fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
+            platform::set_mode(path, mode).unwrap();
             SealingKey::load(path, &data_dir).map_err(|error| error.to_string())
         };
         assert!(load(&outside, 0o600).unwrap().encrypts());
@@ -483,7 +467,7 @@ mod tests {
         let missing = SealingKey::load(&root.path().join("missing"), &data_dir).unwrap_err();
         assert!(matches!(missing, SealingKeyError::File(_)), "{missing}");
         std::fs::write(&outside, [0xff; 32]).unwrap();
-        std::fs::set_permissions(&outside, Permissions::from_mode(0o400)).unwrap();
+        platform::set_mode(&outside, 0o400).unwrap();
         let binary = SealingKey::load(&outside, &data_dir).unwrap_err();
         assert!(binary.to_string().contains("not a text file"), "{binary}");
     }

@@ -103,8 +103,6 @@ impl SecretFile {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::PermissionsExt as _;
-
     use super::*;
 
     /// Writes `text` to a key file and loads it.
@@ -133,7 +131,7 @@ mod tests {
         sealed.update().unwrap();
         assert!(!sealed.is_clear_text());
         plain.write(b"the secret").unwrap();
-        std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o644)).unwrap();
+        weft_base::platform::set_mode(&path, 0o644).unwrap();
         assert_eq!(std::fs::read(&path).unwrap(), b"the secret");
 
         assert_eq!(content(&sealed), b"the secret");
@@ -142,7 +140,7 @@ mod tests {
         assert!(!plain.is_clear_text());
         let bytes = std::fs::read(&path).unwrap();
         assert!(!bytes.windows(6).any(|window| window == b"secret"));
-        let mode = std::fs::metadata(&path).unwrap().permissions().mode();
+        let mode = weft_base::platform::file_mode(&path).unwrap();
         assert_eq!(
             (mode & 0o777, content(&sealed)),
             (0o600, b"the secret".to_vec())

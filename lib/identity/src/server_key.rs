@@ -173,8 +173,6 @@ pub fn verify(public_key: &[u8], message: &[u8], signature: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::os::unix::fs::PermissionsExt as _;
-
     #[test]
     fn server_key_is_created_once_and_produces_valid_signatures() {
         let root = tempfile::tempdir().unwrap();
@@ -186,10 +184,8 @@ mod tests {
             (first.public_key(), first.public_key().len()),
             (again.public_key(), 65)
         );
-        let mode = std::fs::metadata(root.path().join("raft/server-key.pem"))
-            .unwrap()
-            .permissions()
-            .mode();
+        let mode =
+            weft_base::platform::file_mode(&root.path().join("raft/server-key.pem")).unwrap();
         assert_eq!(mode & 0o777, 0o600);
         let signature = first.sign(b"join").unwrap();
         assert!(verify(again.public_key(), b"join", &signature));

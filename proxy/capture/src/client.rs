@@ -1,27 +1,16 @@
 //! Client that agents and proxies use to send requests to the privileged capture helper.
 
-use std::io::{self, IoSliceMut, Read as _, Write as _};
-use std::mem::MaybeUninit;
+use std::io::{self, Read as _, Write as _};
 use std::net::{IpAddr, Shutdown, SocketAddr};
-use std::os::fd::OwnedFd;
-use std::os::unix::fs::MetadataExt as _;
-use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
+use weft_base::platform::{self, FileIdentity, OwnedFd, UnixStream};
 
-use crate::protocol::{
-    CaptureRules, HelperRequest, HelperResponse, HostGate, NamespaceAddresses, SOCKETS_MAX,
-};
+use crate::protocol::{CaptureRules, HelperRequest, HelperResponse, HostGate, NamespaceAddresses};
 
 const SOCKETS_TIMEOUT: Duration = Duration::from_secs(2);
 const RULES_TIMEOUT: Duration = Duration::from_secs(20);
-#[cfg(target_os = "linux")]
-const RECEIVE_FLAGS: RecvFlags = RecvFlags::CMSG_CLOEXEC;
-/// The capture helper runs only on Linux, so other systems never receive descriptors and need no flags.
-#[cfg(not(target_os = "linux"))]
-const RECEIVE_FLAGS: RecvFlags = RecvFlags::empty();
 
 /// Client for the capture helper listening at the given Unix socket path.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,8 +30,8 @@ impl CaptureClient {
     pub fn generation(&self) -> Option<HelperGeneration> {
         let socket = std::fs::metadata(&self.0).ok()?;
         Some(HelperGeneration {
-            inode: socket.ino(),
-            created: (socket.mtime(), socket.mtime_nsec()),
+            inode: FileIdentity::at(&self.0).ok()?.inode,
+            created: platform::modification_time(&socket),
         })
     }
 
@@ -178,21 +167,7 @@ impl CaptureClient {
         helper.write_all(&serde_json::to_vec(request)?)?;
         helper.shutdown(Shutdown::Write)?;
         let mut response = [0; 4_096];
-        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(SOCKETS_MAX))];
-        let mut control = RecvAncillaryBuffer::new(&mut space);
-        let length = recvmsg(
-            &helper,
-            &mut [IoSliceMut::new(&mut response)],
-            &mut control,
-            RECEIVE_FLAGS,
-        )?
-        .bytes;
-        let mut sockets = Vec::new();
-        for message in control.drain() {
-            if let RecvAncillaryMessage::ScmRights(received) = message {
-                sockets.extend(received);
-            }
-        }
+        let (length, sockets) = receive_with_sockets(&helper, &mut response)?;
         let mut response = response[..length].to_vec();
         if matches!(
             request,
@@ -203,4 +178,38 @@ impl CaptureClient {
         }
         Ok((serde_json::from_slice(&response)?, sockets))
     }
+}
+
+/// Reads one message, and returns its length and the sockets that are attached to it.
+#[cfg(target_os = "linux")]
+fn receive_with_sockets(
+    from: &UnixStream,
+    message: &mut [u8],
+) -> io::Result<(usize, Vec<OwnedFd>)> {
+    use std::mem::MaybeUninit;
+
+    use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
+
+    use crate::protocol::SOCKETS_MAX;
+
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(SOCKETS_MAX))];
+    let mut control = RecvAncillaryBuffer::new(&mut space);
+    let mut buffers = [io::IoSliceMut::new(message)];
+    let length = recvmsg(from, &mut buffers, &mut control, RecvFlags::CMSG_CLOEXEC)?.bytes;
+    let mut sockets = Vec::new();
+    for message in control.drain() {
+        if let RecvAncillaryMessage::ScmRights(received) = message {
+            sockets.extend(received);
+        }
+    }
+    Ok((length, sockets))
+}
+
+/// The capture helper runs only on Linux, so other systems never receive sockets.
+#[cfg(not(target_os = "linux"))]
+fn receive_with_sockets(
+    mut from: &UnixStream,
+    message: &mut [u8],
+) -> io::Result<(usize, Vec<OwnedFd>)> {
+    Ok((from.read(message)?, Vec::new()))
 }

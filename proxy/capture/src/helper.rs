@@ -24,13 +24,13 @@ use parking_lot::Mutex;
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
 use rustix::thread::{CapabilitySet, capabilities};
 use weft_base::durable_file;
+use weft_base::platform::{self, listen_privately};
 
 use self::kernel::{HelperKernel, LinuxKernel};
 use crate::client::CaptureClient;
 pub use crate::helper_config::HelperConfig;
 use crate::packet::HeldPacket;
 use crate::packet_log::LoggedPacket;
-use crate::private_socket::{listen_privately, remove_socket};
 use crate::protocol::{
     CaptureRules, HeldNetwork, HelperRequest, HelperResponse, HostGate, NetworkHold, SOCKETS_MAX,
 };
@@ -145,7 +145,9 @@ pub fn serve(config: HelperConfig, log: fn(&str)) -> io::Result<()> {
 /// Fails if any rules could not be removed.
 pub fn release_all(config: HelperConfig) -> io::Result<()> {
     // A running agent detects that the socket is missing, and stops reporting its containers as captured.
-    remove_socket(&config.socket)?;
+    if std::fs::symlink_metadata(&config.socket).is_ok_and(|file| platform::is_socket(&file)) {
+        std::fs::remove_file(&config.socket)?;
+    }
     CaptureHelper::new(
         LinuxKernel::new(config.namespace_dirs, false)?,
         config.data_dir,

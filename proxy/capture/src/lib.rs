@@ -23,7 +23,6 @@ mod namespace;
 mod netlink;
 mod packet;
 mod packet_log;
-mod private_socket;
 mod protocol;
 mod rules;
 mod socket_queues;
@@ -33,7 +32,6 @@ pub use client::{CaptureClient, HelperGeneration};
 pub use listeners::has_listener;
 pub use namespace::{DatagramSamples, HEARTBEAT_INTERVAL, HeldCalls, NetworkNamespace};
 pub use packet::{DatagramSample, HeldPacket};
-pub use private_socket::listen_privately;
 pub use protocol::{
     CALLERS_PORT, CALLS_PORT, CaptureRules, DNS_PORT, HeldNetwork, HostGate, HostPorts,
     NamespaceAddresses, NetworkHold, PodRules, SocketKind,

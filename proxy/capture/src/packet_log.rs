@@ -7,12 +7,12 @@
 
 use std::io::{self, Read as _};
 
-use rustix::io::Errno;
 use socket2::Socket;
 
 use crate::netlink::{self, NETLINK_NETFILTER, attribute, find_attribute};
 use crate::packet::{DatagramSample, HeldPacket};
 
+const ENOBUFS: i32 = 105;
 /// The NFLOG group for held connections. Only one socket per network namespace can bind to a group.
 pub(crate) const LOG_GROUP: u16 = 30_565;
 /// The NFLOG group for the held DNS queries of a new container.
@@ -94,7 +94,7 @@ fn receive_with<T>(mut socket: &Socket, parse: impl Fn(&[u8]) -> Option<T>) -> i
     loop {
         let length = match socket.read(&mut received) {
             // The receive buffer overflowed. Treat this as ordinary packet loss and continue.
-            Err(error) if Errno::from_io_error(&error) == Some(Errno::NOBUFS) => continue,
+            Err(error) if error.raw_os_error() == Some(ENOBUFS) => continue,
             length => length?,
         };
         if let Some(logged) =

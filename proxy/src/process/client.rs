@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::net::UnixStream;
-use tokio::net::unix::OwnedWriteHalf;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::timeout;
+use weft_base::platform::async_unix::OwnedWriteHalf;
+use weft_base::platform::async_unix::UnixStream;
 use weft_base::saturating_millis;
 
 use super::endpoint_changes::LongEndpointLists;

@@ -38,10 +38,11 @@ use weft_base::platform::{self, FileIdentity};
 /// Returns an empty string if the file does not exist.
 #[must_use]
 pub fn build(program: &Path) -> String {
-    let Ok(program) = std::fs::metadata(program) else {
+    let (Ok(FileIdentity { device, inode }), Ok(program)) =
+        (FileIdentity::at(program), std::fs::metadata(program))
+    else {
         return String::new();
     };
-    let FileIdentity { device, inode } = FileIdentity::of(&program);
     let (seconds, nanoseconds) = platform::modification_time(&program);
     format!(
         "{device:x}-{inode:x}-{seconds:x}.{nanoseconds:x}-{:x}",

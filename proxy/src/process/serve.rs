@@ -10,9 +10,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
-use tokio::net::{UnixListener, UnixStream};
 use tokio::time::timeout;
+use weft_base::platform::async_unix::{OwnedReadHalf, OwnedWriteHalf};
+use weft_base::platform::async_unix::{UnixListener, UnixStream};
 use weft_base::platform::{self, Signal, SignalListener, UnixListener as StdListener};
 use weft_base::saturating_millis;
 use weft_proto::clock::Clock;
@@ -279,14 +279,14 @@ impl ProxyServer {
     /// newest agent can still be running.
     pub(super) fn accept_agent(&mut self, stream: UnixStream) {
         let ours = platform::effective_user();
-        match stream.peer_cred() {
-            Ok(peer) if peer.uid() == 0 || peer.uid() == ours => {
+        match platform::peer_user(&stream) {
+            Ok(user) if user == 0 || user == ours => {
                 self.link = Some(ControlConnection::new(stream))
             }
-            Ok(peer) => {
+            Ok(user) => {
                 tracing::warn!(
                     reason = "proxy.peer",
-                    peer.uid = peer.uid(),
+                    peer.uid = user,
                     "refused a control connection from another user"
                 );
             }

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use weft_base::platform::{self, AsFd as _, OwnedFd, UnixListener, UnixStream};
+use weft_base::platform::{self, AsFd as _, UnixListener, UnixStream};
 
 use super::fd_passing;
 use crate::control::HandOver;
@@ -55,7 +55,7 @@ fn begin(mut command: Command) -> io::Result<(Child, UnixStream)> {
     command
         .args(PROXY_ARGS)
         .current_dir("/")
-        .stdin(OwnedFd::from(theirs))
+        .stdin(platform::socket_as_input(theirs))
         .stdout(Stdio::null());
     Ok((command.spawn()?, ours))
 }

@@ -7,9 +7,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Notify;
 use tokio::time::timeout;
+use weft_base::platform::async_unix::{UnixListener, UnixStream};
 use weft_base::platform::{self, AsFd as _, OwnedFd, UnixListener as StdListener};
 
 use super::client::ProxyProcessClient;
@@ -46,8 +46,7 @@ pub(super) struct PreviousProcess {
 
 impl ProcessStartup {
     pub(super) fn by_stdin() -> io::Result<Self> {
-        let stdin = io::stdin().as_fd().try_clone_to_owned()?;
-        let link = platform::UnixStream::from(stdin);
+        let link = platform::standard_input_socket()?;
         Self::receive(link).map_err(|why| {
             invalid(&format!(
                 "standard input is not a socket of an agent ({why}); agents start this command \
@@ -62,7 +61,7 @@ impl ProcessStartup {
         loop {
             let Ok(mut link) = platform::UnixStream::connect(path) else {
                 return Ok(Self {
-                    control: weft_capture::listen_privately(path)?,
+                    control: weft_base::platform::listen_privately(path)?,
                     is_managed: true,
                     before: None,
                 });
@@ -99,7 +98,7 @@ impl ProcessStartup {
             })
         });
         Ok(Self {
-            control: control.into(),
+            control: platform::unix_listener_from(control)?,
             is_managed: what.is_managed,
             before: before.transpose()?,
         })

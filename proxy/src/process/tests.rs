@@ -6,10 +6,10 @@ mod namespaces;
 mod plan_parts;
 use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
-use std::os::fd::AsFd as _;
-use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::time::Duration;
+use weft_base::platform::AsFd as _;
+use weft_base::platform::UnixStream;
 
 use weft_catalog::config_entry::ParsedConfigEntry;
 use weft_catalog::config_entry::intentions::JwtRequirement;
@@ -535,12 +535,12 @@ fn passed_listening_sockets_keep_pending_connections() {
 fn process_responds_in_order_and_sends_pending_logs_first() {
     crate::testing::run(async {
         let path = std::env::temp_dir().join(format!("weft-proxies-{}", std::process::id()));
-        let control = tokio::net::UnixListener::bind(&path).unwrap();
+        let control = weft_base::platform::async_unix::UnixListener::bind(&path).unwrap();
         std::fs::remove_file(&path).unwrap();
         let lines = Arc::new(LogForwarder::default());
         let clock = Arc::new(SystemClock::new());
         let mut serving = ProxyServer::new("1", "this".to_owned(), clock, lines.clone());
-        let (ours, theirs) = tokio::net::UnixStream::pair().unwrap();
+        let (ours, theirs) = weft_base::platform::async_unix::UnixStream::pair().unwrap();
         serving.accept_agent(theirs);
         let running = tokio::task::spawn_local(async move { serving.run(control).await });
         let (read, mut write) = ours.into_split();
@@ -669,11 +669,11 @@ fn managed_process_stops_draining_when_services_are_added() {
 #[test]
 fn end_oldest_drains_only_oldest_process() {
     crate::testing::run(async {
-        let (ours, theirs) = tokio::net::UnixStream::pair().unwrap();
+        let (ours, theirs) = weft_base::platform::async_unix::UnixStream::pair().unwrap();
         let mut oldest = serving();
         oldest.accept_agent(theirs);
         let path = std::env::temp_dir().join(format!("weft-oldest-{}", std::process::id()));
-        let control = tokio::net::UnixListener::bind(&path).unwrap();
+        let control = weft_base::platform::async_unix::UnixListener::bind(&path).unwrap();
         std::fs::remove_file(&path).unwrap();
         let running = tokio::task::spawn_local(async move { oldest.run(control).await });
         let mut newer = serving();
@@ -701,7 +701,7 @@ fn end_oldest_drains_only_oldest_process() {
 #[test]
 fn agent_connects_even_if_stored_snapshot_cannot_be_decoded() {
     crate::testing::run(async {
-        let (ours, theirs) = tokio::net::UnixStream::pair().unwrap();
+        let (ours, theirs) = weft_base::platform::async_unix::UnixStream::pair().unwrap();
         let (read, mut write) = theirs.into_split();
         let mut frames = ControlFrames::new(read);
         let answering = async {

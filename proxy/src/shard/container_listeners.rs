@@ -289,7 +289,7 @@ fn bound(
 ) -> io::Result<OwnedFd> {
     let socket = namespace.socket_now(kind)?;
     // Each shard binds its own socket to this port.
-    socket.set_reuse_port(true)?;
+    weft_base::platform::share_port(&socket)?;
     if address.is_ipv6() && address.port() == ContainerPlan::CALLERS.port() {
         socket.set_only_v6(true)?;
     }

@@ -12,8 +12,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::TcpStream;
 use tokio::time::timeout;
+use weft_base::platform::async_unix::UnixStream;
 
 use super::handshakes::{AuthenticatedConnection, CLOSED_WITHOUT_HELLO};
 use super::http::authorize_connection;

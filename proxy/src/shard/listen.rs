@@ -10,8 +10,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::net::{TcpListener, UnixListener};
+use tokio::net::TcpListener;
 use tokio::task::AbortHandle;
+use weft_base::platform::async_unix::UnixListener;
 use weft_base::platform::{self, AsFd as _, OwnedFd, lacks_address, remove_socket};
 
 use super::container_listeners::ContainerListeners;
@@ -272,7 +273,7 @@ impl ShardListeners {
             }
             TcpOrUnixAddress::Unix(path, mode) => {
                 let listener = match inherited {
-                    Some(socket) => UnixListener::from_std(socket.into())?,
+                    Some(socket) => UnixListener::from_std(platform::unix_listener_from(socket)?)?,
                     None => bound_path(path, *mode)?,
                 };
                 let listener = Rc::new(listener);

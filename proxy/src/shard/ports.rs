@@ -11,7 +11,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use socket2::{Domain, Socket, Type};
+use socket2::{Socket, Type};
+use weft_base::platform;
 
 pub(super) const BACKLOG: i32 = 4_096;
 
@@ -70,14 +71,16 @@ impl Drop for PortShare {
 }
 
 fn bound(address: SocketAddr, is_v6_only: bool, shared: bool) -> io::Result<Socket> {
-    let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
+    let socket = platform::new_socket(address, Type::STREAM)?;
     if is_v6_only {
         socket.set_only_v6(true)?;
     }
-    socket.set_reuse_address(true)?;
-    socket.set_reuse_port(shared)?;
+    platform::prepare_listener(&socket)?;
+    if shared {
+        platform::share_port(&socket)?;
+    }
     socket.set_nonblocking(true)?;
-    socket.bind(&address.into())?;
+    platform::bind(&socket, address)?;
     Ok(socket)
 }
 

@@ -33,14 +33,11 @@ const DENY_WEB: &str = r#"[{"Name":"web","Action":"deny"}]"#;
 
 /// Returns an address with no listener. The port stays reserved until the test process exits.
 pub(super) async fn unused_address() -> SocketAddr {
-    use rustix::process::{Resource, getrlimit, setrlimit};
     // Raise the open file limit, because the reserved ports of all tests exceed the usual soft limit of 1,024.
-    let mut files = getrlimit(Resource::Nofile);
-    files.current = files.maximum;
-    setrlimit(Resource::Nofile, files).unwrap();
+    weft_base::platform::raise_open_file_limit();
 
     let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
-    socket.set_reuse_port(true).unwrap();
+    weft_base::platform::share_port(&socket).unwrap();
     // Other sockets can still bind to this port explicitly, but the kernel will not assign it as an ephemeral port.
     socket.set_reuse_address(true).unwrap();
     let any: SocketAddr = "127.0.0.1:0".parse().unwrap();
@@ -619,7 +616,6 @@ fn revocation_closes_open_connections() {
 
 #[test]
 fn unix_socket_upstream_applies_configured_file_mode() {
-    use std::os::unix::fs::PermissionsExt as _;
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let near = Node::new(&mesh);
@@ -658,9 +654,11 @@ fn unix_socket_upstream_applies_configured_file_mode() {
             let bind = TcpOrUnixAddress::Unix(path.clone(), Some(mode));
             service.outbounds = vec![Arc::new(OutboundListener::new("db", bind, vec![target]))];
             near.with(service).await;
-            let seen = std::fs::metadata(&path).unwrap().permissions().mode();
+            let seen = weft_base::platform::file_mode(&path).unwrap();
             assert_eq!(seen & 0o777, mode);
-            let mut stream = tokio::net::UnixStream::connect(&path).await.unwrap();
+            let mut stream = weft_base::platform::async_unix::UnixStream::connect(&path)
+                .await
+                .unwrap();
             let mut hello = [0; 3];
             stream.read_exact(&mut hello).await.unwrap();
             assert_eq!(&hello, b"db:");

@@ -106,7 +106,7 @@ fn concurrent_streams_deliver_all_bytes() {
 #[test]
 fn batched_frames_are_delivered_intact_to_slow_application() {
     run(async {
-        let (ours, mut app) = tokio::net::UnixStream::pair().unwrap();
+        let (ours, mut app) = weft_base::platform::async_unix::UnixStream::pair().unwrap();
         // Use a small send buffer, so that the first write stops in the middle of a frame.
         let socket = socket2::SockRef::from(&ours);
         socket.set_send_buffer_size(8_192).unwrap();

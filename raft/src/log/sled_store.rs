@@ -400,7 +400,7 @@ impl SledEngine {
         }
         self.blobs_synced = present;
         if fresh {
-            File::open(dir)?.sync_all()
+            platform::sync_directory(&dir)
         } else {
             Ok(())
         }
@@ -415,7 +415,7 @@ impl SledEngine {
             }
         }
         self.make_durable()?;
-        File::open(&self.dir)?.sync_all()
+        platform::sync_directory(&self.dir)
     }
 
     fn truncate(&mut self, last: Option<LogPosition>, batch: &mut SledBatch) -> io::Result<()> {

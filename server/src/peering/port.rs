@@ -16,6 +16,7 @@ use rustls_pki_types::CertificateDer;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
+use weft_base::platform;
 use weft_catalog::{CatalogState, ReadTrace, TableTopic, TopicSet, WatchTopic};
 use weft_identity::ca::create_request;
 use weft_identity::peering::{PeeringPortName, ServerTls, StartedHandshake, server_config};
@@ -230,7 +231,7 @@ async fn accept_all(
 async fn listen(address: SocketAddr) -> TcpListener {
     let mut is_logged = false;
     loop {
-        match TcpListener::bind(address).await {
+        match platform::listen_tcp(address) {
             Ok(listener) => return listener,
             Err(cause) => {
                 if !std::mem::replace(&mut is_logged, true) {

@@ -3,7 +3,7 @@
 //! Loads the configuration in the same way as an agent, and tests the configured ports, directories and join addresses.
 //! The tests have no lasting side effects: ports are released and the probe file is removed.
 
-use std::net::{SocketAddr, TcpListener, TcpStream, ToSocketAddrs as _, UdpSocket};
+use std::net::{SocketAddr, TcpStream, ToSocketAddrs as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use weft_config::runtime::{BootstrapSetting, ListenAddr};
 use weft_config::{AgentConfigProblem, ConfigSources, RuntimeConfig};
 use weft_diagnostics::{CheckResult, CheckVerdict, DiagnosticCheck, pass_if_empty};
 
-/// Configuration directory used by the OS packages.
+/// Configuration directory of the Linux packages.
 const CONFIG_DIR: &str = "/etc/weft.d";
 /// Fallback configuration, used when no configuration files are found.
 const NO_CONFIG: &str = "data_dir = \"/var/lib/weft\" bind_addr = \"127.0.0.1\"";
@@ -54,7 +54,8 @@ pub(super) const CHECKS: &[DiagnosticCheck<PreflightFacts>] = &[
         hint: "find the lines with weft validate PATH; \"Configuration\" in the guide lists every key",
         evaluate: |facts| match &facts.config {
             None => Ok(CheckVerdict::skipped(format!(
-                "there is no configuration; use -config-dir or {CONFIG_DIR}"
+                "there is no configuration; use -config-dir or {}",
+                default_config_dir().display()
             ))),
             Some(Ok(())) => pass_if_empty(facts.duplicate_keys.clone(), CheckVerdict::Warning),
             Some(Err(why)) => Ok(CheckVerdict::failed(why)),
@@ -156,8 +157,8 @@ impl PreflightFacts {
 
     pub(super) fn gather(files: &[PathBuf], directories: &[PathBuf]) -> Self {
         let mut paths = [files, directories].concat();
-        if paths.is_empty() && Path::new(CONFIG_DIR).is_dir() {
-            paths.push(CONFIG_DIR.into());
+        if paths.is_empty() && default_config_dir().is_dir() {
+            paths.push(default_config_dir());
         }
         let is_given = !paths.is_empty();
         let hcl = if is_given {
@@ -218,13 +219,13 @@ fn ports(config: &RuntimeConfig) -> Vec<PreflightTest> {
     let tcp = tcp.iter().map(|at| {
         (
             format!("cannot listen on tcp {at}"),
-            TcpListener::bind(at).err(),
+            platform::bind_tcp(*at).err(),
         )
     });
     let udp = datagrams.map(|at| {
         (
             format!("cannot listen on udp {at}"),
-            UdpSocket::bind(at).err(),
+            platform::bind_udp(*at).err(),
         )
     });
     let all = tcp.chain(udp);
@@ -277,4 +278,8 @@ fn try_connect(at: &str) -> Result<(), String> {
         }
     }
     Err(why)
+}
+
+fn default_config_dir() -> PathBuf {
+    platform::service_directories().map_or_else(|| CONFIG_DIR.into(), |defaults| defaults.config)
 }

@@ -142,7 +142,13 @@ pub(super) async fn run_envoy(
 ) -> CliResult {
     let configuration = configuration(&client.without_namespace(), args, id, ready).await?;
     match &args.envoy_binary {
-        Some(program) if !args.bootstrap => Err(start(program, &configuration, arguments)),
+        Some(program) if !args.bootstrap => {
+            weft_cli::failure::require_feature(
+                "-envoy-binary",
+                platform::PlatformFeature::EnvoyLaunch,
+            )?;
+            Err(start(program, &configuration, arguments))
+        }
         _ => output::json(&configuration),
     }
 }

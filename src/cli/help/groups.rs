@@ -25,6 +25,7 @@ pub(super) const GROUPS: &[CommandGroup] = &[
             ),
         ],
         other: &[
+            "service",
             "validate",
             "reload",
             "join",

@@ -10,6 +10,7 @@ use http::Method;
 use http_body_util::BodyExt as _;
 use serde_json::json;
 use weft_base::durable_file;
+use weft_base::platform;
 use weft_cli::client::{self, AgentHttpClient, ClientArgs};
 use weft_cli::failure::{CliExit, CliFailure, CliResult};
 use weft_cli::output::{self, note};
@@ -132,7 +133,7 @@ async fn save_to_file(
 ) -> Result<ArchiveMeta, CliFailure> {
     let downloaded = download(client, &ArchiveFile::at(aside), must_restore).await;
     let result = downloaded.and_then(|meta| {
-        std::fs::rename(aside, file).map_err(|error| failed("naming", file, &error))?;
+        platform::rename(aside, file).map_err(|error| failed("naming", file, &error))?;
         Ok(meta)
     });
     result.inspect_err(|_| {

@@ -1,11 +1,9 @@
 use std::fs::{self, File};
 use std::io::Write as _;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustix::fs::{CWD, FileType, Mode, mknodat};
 use tempfile::TempDir;
 use weft_cluster::AuditSink as _;
 use weft_config::runtime::{AuditConfig, AuditOnFull, AuditPath, AuditSinkConfig};
@@ -87,7 +85,7 @@ fn hash_chain_continues_after_restart() {
     assert_eq!(report.fault, None);
     // Each agent start adds one extra line to the log.
     assert_eq!((report.events, report.last_sequence), (3, 5));
-    let mode = fs::metadata(logs.path()).unwrap().mode();
+    let mode = weft_base::platform::file_mode(&logs.path()).unwrap();
     assert_eq!(mode & 0o777, 0o640);
 }
 
@@ -204,7 +202,10 @@ fn second_agent_cannot_open_same_log_file() {
 fn named_pipe_is_rejected_as_log_file() {
     let logs = AuditFolder::new();
     fs::create_dir(logs.folder.path().join("logs")).unwrap();
-    mknodat(CWD, logs.path(), FileType::Fifo, Mode::RUSR | Mode::WUSR, 0).unwrap();
+    let created = std::process::Command::new("mkfifo")
+        .arg(logs.path())
+        .status();
+    assert!(created.unwrap().success());
     let Err(AuditError::File { cause, .. }) = logs.open() else {
         panic!("it was accepted");
     };

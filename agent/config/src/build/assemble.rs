@@ -401,6 +401,17 @@ fn leave_settings(
 }
 
 fn log(values: &mut ConfigBuilder<'_>, raw: &mut RawConfig) -> LogConfig {
+    /// Limits of the default log file, which nobody has planned disk space for.
+    const DEFAULT_FILE_BYTES: i64 = 10 << 20;
+    const DEFAULT_FILES_KEPT: i64 = 10;
+
+    if let Some(default) = &values.machine.default_log_file
+        && raw.log_file.as_ref().is_none_or(String::is_empty)
+    {
+        raw.log_file = Some(default.to_string_lossy().into_owned());
+        raw.log_rotate_bytes.get_or_insert(DEFAULT_FILE_BYTES);
+        raw.log_rotate_max_files.get_or_insert(DEFAULT_FILES_KEPT);
+    }
     let log = values.log(
         raw.log_level.as_deref(),
         raw.log_json,

@@ -50,6 +50,10 @@ pub struct MachineFacts {
     pub resolve: Option<fn(&str) -> Option<std::net::SocketAddr>>,
     /// Features that this platform lacks. Settings that require them are rejected.
     pub unsupported_features: &'static [PlatformFeature],
+    /// Default of `data_dir`. If `None`, the setting is required.
+    pub default_data_dir: Option<PathBuf>,
+    /// Default of `log_file`, for a service that has no standard output.
+    pub default_log_file: Option<PathBuf>,
 }
 
 impl Default for super::runtime::DnsConfig {
@@ -230,7 +234,9 @@ impl ConfigBuilder<'_> {
     }
 
     fn data_dir(&mut self, path: Option<String>) -> Option<PathBuf> {
-        let path = path.filter(|path| !path.is_empty());
+        let default = self.machine.default_data_dir.as_ref().filter(|_| !self.dev);
+        let path = path.filter(|path| !path.is_empty()).map(PathBuf::from);
+        let path = path.or_else(|| default.cloned());
         if path.is_none() && !self.dev {
             self.problem(
                 ProblemCode::Conflict,
@@ -239,7 +245,7 @@ impl ConfigBuilder<'_> {
                 Some("add -data-dir=/var/lib/weft, or use -dev"),
             );
         }
-        path.map(|path| crate::consul_data::effective_data_dir(path.into()))
+        path.map(crate::consul_data::effective_data_dir)
     }
 
     fn services(

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde_json::Value;
+use weft_base::platform::PlatformFeature;
 
 use super::OVERLAY_KEY_PREFIX;
 use super::check::{
@@ -246,7 +247,13 @@ fn kind(raw: RawCheck, polled: Option<&str>) -> Result<CheckKind, DefinitionErro
             tls,
         }),
         Some("os_service") => {
-            validate_name("os_service", &raw.os_service, "-_.@:\\")?;
+            // Windows has services such as `MSSQL$SQLEXPRESS` and `Apache Tomcat (x64)`.
+            let punctuation = if PlatformFeature::WindowsServices.is_supported() {
+                "-_.@:$#+() "
+            } else {
+                "-_.@:\\"
+            };
+            validate_name("os_service", &raw.os_service, punctuation)?;
             CheckKind::OsService(OsServiceCheck {
                 unit: raw.os_service,
                 schedule: pace,

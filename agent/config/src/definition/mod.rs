@@ -13,6 +13,7 @@ mod container;
 mod fields;
 mod http_expectation;
 mod namespace;
+mod platform_needs;
 mod script_check_policy;
 mod service;
 pub mod service_parse;
@@ -41,6 +42,7 @@ pub use container::{
 };
 pub use fields::{ObjectReader, UnknownKeys};
 pub use http_expectation::{HttpExpectation, MATCHED_BODY_BYTES, ResponseVerdict};
+pub use platform_needs::PlatformNeed;
 pub use script_check_policy::{RegistrationSource, ScriptCheckPolicy, ScriptsRefused};
 pub use service::{DefinitionError, ServiceDefinition};
 pub use service_update::{InPlaceUpdate, WeightsUpdate, weights_of};

@@ -29,6 +29,7 @@ fn machine() -> MachineFacts {
             one("lo", "127.0.0.1", 8, false),
             one("eth0", "10.0.0.7", 24, true),
         ],
+        ..MachineFacts::default()
     }
 }
 

@@ -143,7 +143,8 @@ fn skipped_files_that_look_like_config_produce_warning() {
     ] {
         std::fs::write(directory.path().join(name), text).unwrap();
     }
-    std::os::unix::fs::symlink("missing", directory.path().join("tls.hcl")).unwrap();
+    weft_base::platform::create_symlink("missing".as_ref(), &directory.path().join("tls.hcl"))
+        .unwrap();
     let request = ConfigSources {
         paths: vec![directory.path().into()],
         ..ConfigSources::default()

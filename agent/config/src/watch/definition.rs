@@ -115,9 +115,12 @@ fn script(line: &str, args: Vec<String>) -> Result<WatchHandler, DefinitionError
     match (line, args) {
         ("", args) if args.is_empty() => Err(invalid("a watch needs args, the command it runs")),
         ("", args) => Ok(WatchHandler::Script(args)),
-        (line, args) if args.is_empty() => Ok(WatchHandler::Script(
-            ["/bin/sh", "-c", line].map(str::to_owned).to_vec(),
-        )),
+        (line, args) if args.is_empty() => {
+            let [shell, option] = weft_base::platform::DEFAULT_SHELL;
+            Ok(WatchHandler::Script(
+                [shell, option, line].map(str::to_owned).to_vec(),
+            ))
+        }
         _ => Err(invalid("a watch takes handler or args, not both")),
     }
 }

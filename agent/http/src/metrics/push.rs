@@ -11,7 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::io::AsyncWriteExt as _;
-use tokio::net::{TcpStream, UdpSocket, UnixDatagram};
+use tokio::net::{TcpStream, UdpSocket};
+use weft_base::platform::async_unix::UnixDatagram;
 
 use super::consul_metrics::{ConsulMetric, MetricValue};
 use crate::api::HttpApi;

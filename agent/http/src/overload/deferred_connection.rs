@@ -11,9 +11,8 @@ use std::io;
 use std::net::TcpStream;
 use std::time::Duration;
 
-use tokio::io::Interest;
 use tokio::time::timeout;
-use weft_base::platform::{AsFd as _, DisconnectWatch, register_readable};
+use weft_base::platform::{DisconnectWatch, peek_when_readable};
 
 use super::read_backlog::{ReadBacklog, ReadBacklogs};
 use super::write_queue::{WriteQueue, WriteQueues};
@@ -87,16 +86,9 @@ async fn first_bytes(stream: &TcpStream) -> [u8; PEEKED_BYTES] {
     // error, `start` remains unchanged.
     let peeked = stream.peek(&mut start);
     if peeked.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) {
-        let _ = timeout(FIRST_BYTES_TIMEOUT, peek(stream, &mut start)).await;
+        let _ = timeout(FIRST_BYTES_TIMEOUT, peek_when_readable(stream, &mut start)).await;
     }
     start
-}
-
-async fn peek(stream: &TcpStream, to: &mut [u8]) -> io::Result<usize> {
-    let socket = register_readable(stream.as_fd())?;
-    socket
-        .async_io(Interest::READABLE, |_| stream.peek(to))
-        .await
 }
 
 #[cfg(test)]

@@ -33,7 +33,7 @@ async fn pipelining_client_does_not_starve_other_tasks() {
         mode: None,
     };
     let world = World::with(|config| config.addresses = vec![listen]).await;
-    let mut stream = std::os::unix::net::UnixStream::connect(&path).unwrap();
+    let mut stream = weft_base::platform::UnixStream::connect(&path).unwrap();
     let request = "GET /v1/status/leader HTTP/1.1\r\nHost: localhost\r\n\r\n";
     stream
         .write_all(request.repeat(REQUESTS).as_bytes())
@@ -72,10 +72,7 @@ async fn unix_socket_is_served_and_stale_socket_file_is_replaced() {
         let stream = UnixStream::connect(&path).await.unwrap();
         let answer = exchange(stream, "GET /v1/catalog/datacenters", b"", "").await;
         assert_eq!(answer.text(), "[\"dc1\"]");
-        let mode = std::os::unix::fs::PermissionsExt::mode(
-            &std::fs::metadata(&path).unwrap().permissions(),
-        );
-        assert_eq!(mode & 0o777, 0o600);
+        assert_eq!(weft_base::platform::file_mode(&path).unwrap(), 0o600);
         world.stop().await;
         assert!(path.exists(), "the second round must find a left-over file");
     }

@@ -2,14 +2,13 @@
 //!
 //! Connections are limited and served by [`super::serve`].
 
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::Duration;
 
-use socket2::SockRef;
-use tokio::io::Interest;
-use tokio::net::{TcpListener, TcpSocket, UnixListener};
-use weft_base::platform::{self, AsyncFd, DisconnectWatch, register_readable};
+use socket2::{SockRef, Type};
+use weft_base::platform::async_unix::UnixListener;
+use weft_base::platform::{self, DisconnectWatch, UnregisteredAcceptor};
 
 use crate::config::{ListenAddress, TlsSource};
 
@@ -20,7 +19,7 @@ const KEEPALIVE_RETRIES: u32 = 3;
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// Length of the accept queue. The queue must absorb bursts, because a client retries only after a second if the queue
 /// is full. A longer queue would admit more clients during an overload than can be served before they time out.
-const BACKLOG: u32 = 1_024;
+const BACKLOG: i32 = 1_024;
 
 pub(crate) enum HttpListener {
     Tcp(TcpEndpoint, Option<TlsSource>),
@@ -30,11 +29,9 @@ pub(crate) enum HttpListener {
 impl HttpListener {
     pub(crate) async fn bind(listen: &ListenAddress) -> std::io::Result<Self> {
         Ok(match listen {
-            ListenAddress::Tcp(address) => {
-                Self::Tcp(TcpEndpoint::new(bind_tcp(*address)?.into_std()?)?, None)
-            }
+            ListenAddress::Tcp(address) => Self::Tcp(TcpEndpoint::new(bind_tcp(*address)?)?, None),
             ListenAddress::Tls(address, tls) => Self::Tcp(
-                TcpEndpoint::new(bind_tcp(*address)?.into_std()?)?,
+                TcpEndpoint::new(bind_tcp(*address)?)?,
                 Some(Arc::clone(tls)),
             ),
             ListenAddress::InheritedTcp { socket, tls } => {
@@ -56,7 +53,7 @@ impl HttpListener {
 
     pub(crate) fn address(&self) -> Option<SocketAddr> {
         match self {
-            Self::Tcp(listener, _) => listener.socket.get_ref().local_addr().ok(),
+            Self::Tcp(listener, _) => listener.socket.local_addr().ok(),
             Self::Unix(_) => None,
         }
     }
@@ -65,40 +62,36 @@ impl HttpListener {
 /// A TCP listener that returns connections without registering them with the tokio runtime. Most deferred connections
 /// never need to be registered.
 pub(crate) struct TcpEndpoint {
-    socket: AsyncFd<std::net::TcpListener>,
+    socket: UnregisteredAcceptor,
     pub(crate) disconnects: Arc<DisconnectWatch>,
 }
 
 impl TcpEndpoint {
-    fn new(socket: std::net::TcpListener) -> std::io::Result<Self> {
+    fn new(socket: TcpListener) -> std::io::Result<Self> {
         Ok(Self {
-            socket: register_readable(socket)?,
+            socket: UnregisteredAcceptor::new(socket)?,
             disconnects: Arc::new(DisconnectWatch::new()?),
         })
     }
 
     /// Accepts the next connection. While waiting, also monitors deferred connections for disconnects.
     pub(crate) async fn accept(&self) -> std::io::Result<(std::net::TcpStream, SocketAddr)> {
-        let accepting = self
-            .socket
-            .async_io(Interest::READABLE, platform::accept_nonblocking);
         tokio::select! {
             biased;
             Err(error) = self.disconnects.run() => Err(error),
-            accepted = accepting => accepted,
+            accepted = self.socket.accept() => accepted,
         }
     }
 }
 
 fn bind_tcp(address: SocketAddr) -> std::io::Result<TcpListener> {
-    let socket = match address {
-        SocketAddr::V4(_) => TcpSocket::new_v4()?,
-        SocketAddr::V6(_) => TcpSocket::new_v6()?,
-    };
-    socket.set_reuseaddr(true)?;
+    let socket = platform::new_socket(address, Type::STREAM)?;
+    socket.set_nonblocking(true)?;
+    platform::prepare_listener(&socket)?;
     set_tcp_options(&SockRef::from(&socket))?;
-    socket.bind(address)?;
-    socket.listen(BACKLOG)
+    platform::bind(&socket, address)?;
+    socket.listen(BACKLOG)?;
+    Ok(socket.into())
 }
 
 /// Sets the TCP options on the listener. Accepted connections inherit these options.
@@ -118,6 +111,7 @@ mod tests {
     #[tokio::test]
     async fn accepted_sockets_have_tcp_keepalive() {
         let listener = bind_tcp(([127, 0, 0, 1], 0).into()).unwrap();
+        let listener = UnregisteredAcceptor::new(listener).unwrap();
         let _client = tokio::net::TcpStream::connect(listener.local_addr().unwrap())
             .await
             .unwrap();

@@ -12,7 +12,7 @@ use http::{Method, Request, Response};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::{Body, Bytes, Incoming};
 use serde_json::{Value, json};
-use tokio::net::UnixStream;
+use weft_base::platform::async_unix::UnixStream;
 use weft_config::definition::CheckStatus;
 use weft_config::definition::DockerCheck;
 

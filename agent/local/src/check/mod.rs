@@ -25,3 +25,4 @@ pub(crate) mod script;
 pub(crate) mod tcp;
 mod tls;
 pub(crate) mod udp;
+mod windows_service;

@@ -9,10 +9,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::io::{AsyncReadExt, AsyncWriteExt as _};
-use tokio::net::unix::pipe;
 use tokio::process::{Child, Command};
 use tokio_util::task::AbortOnDropHandle;
-use weft_base::platform::{self, OwnedFd, Pid, Signal};
+use weft_base::platform::{self, PipeReceiver, ProcessGroup, Signal};
 
 use super::output_tail::OutputTail;
 
@@ -113,18 +112,14 @@ pub async fn run_process<S: Send + 'static>(job: ProcessSpec<'_>, permit: S) -> 
     }
 }
 
-fn start(job: &ProcessSpec<'_>) -> io::Result<(Child, pipe::Receiver, ProcessGroupGuard)> {
+fn start(job: &ProcessSpec<'_>) -> io::Result<(Child, PipeReceiver, ProcessGroupGuard)> {
     let (program, rest) = job
         .args
         .split_first()
         .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "no program"))?;
-    let (reader, writer) = io::pipe()?;
-    let reader = pipe::Receiver::from_owned_fd(OwnedFd::from(reader))?;
-    let mut command = Command::new(program);
-    // Use a new process group, so that any child processes can be killed together with the command.
-    platform::in_new_process_group(command.as_std_mut());
-    let child = command
-        .args(rest)
+    let (reader, writer) = platform::output_pipe()?;
+    let mut command = Command::from(platform::program_command(program, rest));
+    command
         .envs(job.env.iter().copied())
         .stdin(if job.stdin.is_some() {
             Stdio::piped()
@@ -133,16 +128,16 @@ fn start(job: &ProcessSpec<'_>) -> io::Result<(Child, pipe::Receiver, ProcessGro
         })
         .stdout(writer.try_clone()?)
         .stderr(writer)
-        .kill_on_drop(true)
-        .spawn()?;
-    let group = ProcessGroupGuard(child.id().and_then(platform::pid_of));
-    Ok((child, reader, group))
+        .kill_on_drop(true);
+    // Use a new process group, so that any child processes can be killed together with the command.
+    let (child, group) = ProcessGroup::spawn(&mut command)?;
+    Ok((child, reader, ProcessGroupGuard(Some(group))))
 }
 
 /// Reads the output until EOF, then waits for the process to exit. Returns `None` if the output exceeds the size limit.
 async fn follow(
     child: &mut Child,
-    output: &mut pipe::Receiver,
+    output: &mut PipeReceiver,
     tail: &mut OutputTail,
 ) -> io::Result<Option<ExitStatus>> {
     let mut buffer = vec![0; READ_BYTES];
@@ -202,7 +197,7 @@ async fn hold_permit_until<S>(permit: S, exit_future: impl Future<Output = io::R
 }
 
 /// Kills the whole process group when dropped.
-struct ProcessGroupGuard(Option<Pid>);
+struct ProcessGroupGuard(Option<ProcessGroup>);
 
 impl ProcessGroupGuard {
     /// Disarms the guard. Used when the process exited normally, because it may have left background processes running
@@ -214,10 +209,10 @@ impl ProcessGroupGuard {
 
 impl Drop for ProcessGroupGuard {
     fn drop(&mut self) {
-        if let Some(pid) = self.0.take()
-            && let Err(error) = platform::signal_process_group(pid, Signal::KILL)
+        if let Some(group) = self.0.take()
+            && let Err(error) = group.signal(Signal::KILL)
         {
-            tracing::debug!(%error, process.group = pid.as_raw_nonzero().get(), "cannot kill the process group of a check; it may have exited already");
+            tracing::debug!(%error, ?group, "cannot kill the process group of a check; it may have exited already");
         }
     }
 }

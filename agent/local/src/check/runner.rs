@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::AbortHandle;
+use weft_base::platform::PlatformFeature;
 use weft_capture::NetworkNamespace;
 use weft_cluster::Backend;
 use weft_config::definition::CheckStatus;
@@ -20,7 +21,7 @@ use super::http_url::without_password;
 use super::output::output_limit;
 use super::registry::CheckRegistry;
 use super::run_result::RunResult;
-use super::{alias, docker, grpc, h2ping, http, os_service, script, tcp, udp};
+use super::{alias, docker, grpc, h2ping, http, os_service, script, tcp, udp, windows_service};
 use crate::ids::ById;
 use crate::metrics::LocalMetrics;
 
@@ -297,6 +298,9 @@ impl CheckTask {
             CheckKind::Udp(check) => {
                 let (status, output) = udp::run(check, limit, &self.settings.connector).await;
                 return RunResult::of(status, output);
+            }
+            CheckKind::OsService(check) if PlatformFeature::WindowsServices.is_supported() => {
+                return windows_service::run(check, limit, permit).await;
             }
             CheckKind::OsService(check) => {
                 let program = os_service::SYSTEMCTL;

@@ -4,9 +4,10 @@
 //! While it is absent, unknown catalog entries are retained across restarts, because they may be this agent's lost
 //! registrations (ADR 14). The caller decides whether registrations were lost.
 
-use std::fs::{self, File};
+use std::fs::{self};
 use std::io;
 use std::path::Path;
+use weft_base::platform;
 
 /// File name of the marker.
 const MARKER_FILE: &str = "local-store";
@@ -27,7 +28,7 @@ pub(crate) fn set(root: &Path) -> io::Result<()> {
 /// from the catalog.
 pub(crate) fn remove(root: &Path) -> io::Result<()> {
     match fs::remove_file(root.join(MARKER_FILE)) {
-        Ok(()) => File::open(root)?.sync_all(),
+        Ok(()) => platform::sync_directory(root),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(error) => Err(error),
     }

@@ -5,12 +5,13 @@
 //! files and treats its registrations as lost, so it removes nothing from the catalog (ADR 14).
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs::{self};
 use std::io;
 use std::path::Path;
 
 use serde_json::Value;
 use sha2::{Digest, Sha256};
+use weft_base::platform;
 use weft_config::consul_data::INHERITED_STATUS;
 
 use super::record::BODY_MAX_BYTES;
@@ -88,11 +89,11 @@ pub(super) fn archive_directories(root: &Path, dir: &Path) -> io::Result<()> {
     fs::create_dir(&target)?;
     for name in ["services", "checks"] {
         if root.join(name).is_dir() {
-            fs::rename(root.join(name), target.join(name))?;
+            platform::rename(&root.join(name), &target.join(name))?;
         }
     }
     for path in [target.as_path(), dir, root] {
-        File::open(path)?.sync_all()?;
+        platform::sync_directory(path)?;
     }
     tracing::info!(
         file.kept_as = %target.display(),

@@ -423,7 +423,7 @@ impl RegistrationLog {
         log.zero(more + PREALLOCATE_MIN_BYTES.max(2 * log.live_bytes))?;
         log.file.sync_all()?;
         log.synced = log.end;
-        fs::rename(dir.join(TEMP_LOG), dir.join(LOG))?;
+        platform::rename(&dir.join(TEMP_LOG), &dir.join(LOG))?;
         Ok(log)
     }
 
@@ -451,6 +451,6 @@ impl RegistrationLog {
     }
 
     fn sync_dir(&self) -> io::Result<()> {
-        File::open(&self.dir)?.sync_all()
+        platform::sync_directory(&self.dir)
     }
 }

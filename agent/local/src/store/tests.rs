@@ -1,11 +1,10 @@
 //! Tests recovery of saved registrations after a restart, a power failure, corruption, and a migration from an older
 //! version.
 
+use serde_json::json;
 use std::fs;
 use std::fs::{File, OpenOptions};
-use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
-
-use serde_json::json;
+use weft_base::platform;
 
 use super::log::PREALLOCATE_MIN_BYTES;
 use super::*;
@@ -54,8 +53,8 @@ fn change_byte(dir: &Path, at: usize) {
         .open(log_of(dir))
         .unwrap();
     let mut byte = [0];
-    file.read_exact_at(&mut byte, at as u64).unwrap();
-    file.write_all_at(&[byte[0] ^ 1], at as u64).unwrap();
+    platform::read_exact_at(&file, &mut byte, at as u64).unwrap();
+    platform::write_all_at(&file, &[byte[0] ^ 1], at as u64).unwrap();
 }
 
 #[test]
@@ -69,10 +68,7 @@ fn objects_survive_reopen_and_log_has_mode_0600() {
     saved(store.remove(SavedObjectKind::Service, "db"));
     saved(store.remove(SavedObjectKind::Check, "never there"));
     saved(store.save(SavedObjectKind::State, "c", &json!({"A": 4})));
-    let mode = fs::metadata(log_of(dir.path()))
-        .unwrap()
-        .permissions()
-        .mode();
+    let mode = platform::file_mode(&log_of(dir.path())).unwrap();
     assert_eq!(mode & 0o777, 0o600);
     assert_eq!(store.written(), (6, 5), "a state is not synced");
     drop(store);
@@ -248,13 +244,12 @@ fn log_switches_to_new_file_after_failed_write() {
     log.append(&[(&web, Some("1"))], true).unwrap();
     // A read-only file handle simulates a failing disk.
     log.replace_file(File::open(dir.path().join("log")).unwrap());
-    let before = fs::metadata(dir.path().join("log")).unwrap();
+    let before = platform::FileIdentity::at(&dir.path().join("log")).unwrap();
     assert!(log.append(&[(&db, Some("2"))], true).is_err());
     assert!(!log.wants_mark());
     log.append(&[(&db, Some("3"))], true).unwrap();
-    let after = fs::metadata(dir.path().join("log")).unwrap();
-    use std::os::unix::fs::MetadataExt as _;
-    assert_ne!(before.ino(), after.ino(), "another file");
+    let after = platform::FileIdentity::at(&dir.path().join("log")).unwrap();
+    assert_ne!(before, after, "another file");
     let read = log::read(dir.path()).unwrap();
     let objects: Vec<_> = read.objects.values().map(String::as_str).collect();
     assert_eq!((objects, read.damaged), (vec!["3", "1"], 0));

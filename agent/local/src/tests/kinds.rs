@@ -351,8 +351,7 @@ async fn os_service_checks_run_systemctl() {
     let fake = dir.path().join("systemctl");
     let script = "#!/bin/sh\n[ \"$1 $2\" = 'is-active --' ] || exit 9\ncase $3 in cron) echo active;; *) echo inactive; exit 3;; esac\n";
     std::fs::write(&fake, script).unwrap();
-    let mode = std::os::unix::fs::PermissionsExt::from_mode(0o755);
-    std::fs::set_permissions(&fake, mode).unwrap();
+    weft_base::platform::set_mode(&fake, 0o755).unwrap();
     let run = async |unit: &str, program: &str| {
         let CheckKind::OsService(check) = kind(json!({"OSService": unit})) else {
             panic!("not an os_service check")

@@ -175,10 +175,8 @@ fn read_text(path: &str) -> Result<String, String> {
         if !std::fs::metadata(path)?.is_file() {
             return Err(io::Error::other("not a regular file"));
         }
-        let mut text = String::new();
         let file = std::fs::File::open(path)?;
-        file.take(FILE_BYTES_MAX).read_to_string(&mut text)?;
-        Ok(text)
+        weft_base::text_encoding::read_to_string(file.take(FILE_BYTES_MAX))
     };
     read().map_err(|why| format!("cannot read {path}: {why}"))
 }

@@ -81,7 +81,6 @@ fn new_root_triggers_early_renewal_and_cut_off_invalidates_leaf() {
 
 #[test]
 fn leaf_files_are_encrypted_and_unreadable_by_other_agents() {
-    use std::os::unix::fs::PermissionsExt as _;
     let root = tempfile::tempdir().unwrap();
     let open = |dir: &std::path::Path| LeafStore::open(dir, &SealingKey::none()).unwrap();
     let disk = open(root.path());
@@ -95,10 +94,7 @@ fn leaf_files_are_encrypted_and_unreadable_by_other_agents() {
         .unwrap();
     let bytes = std::fs::read(&file).unwrap();
     assert!(!bytes.windows(7).any(|window| window == b"the key"));
-    assert_eq!(
-        std::fs::metadata(&file).unwrap().permissions().mode() & 0o777,
-        0o600
-    );
+    assert_eq!(weft_base::platform::file_mode(&file).unwrap(), 0o600);
     let again = open(root.path()).load();
     assert_eq!(again.len(), 1);
     assert_eq!(

@@ -288,9 +288,7 @@ impl AccessLogFiles {
     /// Returns the open log file for `path`. Creates a new file if log rotation has moved the previous file.
     fn file(&mut self, path: &str) -> io::Result<&File> {
         let is_same = |file: &File| {
-            let there = std::fs::metadata(path)?;
-            let ours = file.metadata()?;
-            Ok::<_, io::Error>(FileIdentity::of(&there) == FileIdentity::of(&ours))
+            Ok::<_, io::Error>(FileIdentity::at(path.as_ref())? == FileIdentity::of(file)?)
         };
         if !self
             .open

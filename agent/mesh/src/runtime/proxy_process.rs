@@ -12,9 +12,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::net::UnixStream;
 use tokio::sync::Notify;
 use weft_base::Backoff;
+use weft_base::platform::async_unix::UnixStream;
 use weft_base::platform::{self, UnixListener, UnixStream as StdStream};
 use weft_proto::clock::Clock;
 use weft_proxy::data_plane::SnapshotFault;

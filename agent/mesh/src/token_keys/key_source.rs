@@ -4,7 +4,6 @@
 //!
 //! See the Consul docs, "JWT provider", `JSONWebKeySet`.
 
-use std::fs::OpenOptions;
 use std::io::Read as _;
 use std::time::Duration;
 
@@ -171,7 +170,10 @@ async fn read_file(path: &str) -> Result<Vec<u8>, String> {
     let owned = path.to_owned();
     let reading = tokio::task::spawn_blocking(move || {
         // Opening a named pipe would wait for a writer.
-        let file = platform::open_without_blocking(OpenOptions::new().read(true), owned.as_ref());
+        let file = platform::open_without_blocking(
+            platform::FileOptions::new().read(true),
+            owned.as_ref(),
+        );
         let file = file.map_err(|error| error.to_string())?;
         let metadata = file.metadata().map_err(|error| error.to_string())?;
         if !metadata.is_file() || metadata.len() > FILE_BYTES_MAX {

@@ -140,8 +140,9 @@ fn add_path(path: &Path, depth: usize, files: &mut Vec<SourceFile>) -> Result<()
 }
 
 fn read(name: String, source: impl Read) -> io::Result<SourceFile> {
-    let text = io::read_to_string(source.take(FILE_BYTES_MAX + 1))?;
-    if text.len() as u64 > FILE_BYTES_MAX {
+    let mut source = source.take(FILE_BYTES_MAX + 1);
+    let text = weft_base::text_encoding::read_to_string(&mut source)?;
+    if source.limit() == 0 {
         return Err(io::Error::other(format!(
             "it is larger than {} MiB",
             FILE_BYTES_MAX >> 20

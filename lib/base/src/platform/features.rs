@@ -4,7 +4,7 @@ use std::{error, fmt, io};
 
 use super::{PLATFORM_NAME, UNSUPPORTED_FEATURES};
 
-/// A feature that is available only on Linux.
+/// A feature that some platforms lack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PlatformFeature {
     /// Redirecting an application's connections to its proxy with packet filter rules.
@@ -15,6 +15,18 @@ pub enum PlatformFeature {
     ProxyProcess,
     /// Taking over from a running Consul agent, which is discovered through `/proc` and systemd.
     HostMigration,
+    /// Running a server that stores its data on disk.
+    PersistentServer,
+    UnixSockets,
+    Syslog,
+    /// Checks that run a command in a container.
+    DockerChecks,
+    /// Starting Envoy in place of the current process.
+    EnvoyLaunch,
+    /// Installing systemd units.
+    SystemdSetup,
+    /// Managing services through the Windows service control manager.
+    WindowsServices,
 }
 
 /// Error returned when a setting or command requires a feature that this platform does not support. No changes were
@@ -23,11 +35,25 @@ pub enum PlatformFeature {
 pub struct UnsupportedFeature(pub PlatformFeature);
 
 impl PlatformFeature {
-    pub const ALL: [Self; 4] = [
+    /// The features that macOS and the portable build lack.
+    pub const MISSING_ON_MACOS: &[Self] = &[
         Self::TransparentCapture,
         Self::Containers,
         Self::ProxyProcess,
         Self::HostMigration,
+        Self::WindowsServices,
+    ];
+    pub const MISSING_ON_WINDOWS: &[Self] = &[
+        Self::TransparentCapture,
+        Self::Containers,
+        Self::ProxyProcess,
+        Self::HostMigration,
+        Self::PersistentServer,
+        Self::UnixSockets,
+        Self::Syslog,
+        Self::DockerChecks,
+        Self::EnvoyLaunch,
+        Self::SystemdSetup,
     ];
 
     #[must_use]
@@ -62,6 +88,21 @@ impl UnsupportedFeature {
             PlatformFeature::HostMigration => {
                 "stop Consul, and start weft agent with the same configuration"
             }
+            PlatformFeature::PersistentServer => {
+                "run the servers on Linux and join this machine as a client agent, or use -dev"
+            }
+            PlatformFeature::UnixSockets => "use a TCP port on 127.0.0.1 instead",
+            PlatformFeature::Syslog => "set log_file instead",
+            PlatformFeature::DockerChecks => {
+                "use a script check that runs `docker exec`, or an HTTP check"
+            }
+            PlatformFeature::EnvoyLaunch => {
+                "use the built-in proxy, which the agent runs for every sidecar_service"
+            }
+            PlatformFeature::SystemdSetup => "run `weft service install` instead",
+            PlatformFeature::WindowsServices => {
+                "`weft setup` installs a systemd service, and `weft services` manages registered services"
+            }
         }
     }
 }
@@ -73,6 +114,13 @@ impl fmt::Display for UnsupportedFeature {
             PlatformFeature::Containers => "capturing the traffic of containers and pods",
             PlatformFeature::ProxyProcess => "a separate proxy process",
             PlatformFeature::HostMigration => "replacing a running Consul agent",
+            PlatformFeature::PersistentServer => "a server with a data directory",
+            PlatformFeature::UnixSockets => "a Unix socket",
+            PlatformFeature::Syslog => "syslog",
+            PlatformFeature::DockerChecks => "a Docker check",
+            PlatformFeature::EnvoyLaunch => "starting Envoy",
+            PlatformFeature::SystemdSetup => "a systemd service",
+            PlatformFeature::WindowsServices => "a Windows service",
         };
         write!(out, "{feature} is not supported on {PLATFORM_NAME}")
     }

@@ -26,11 +26,11 @@ use super::{PlatformFeature, create_and_unlink};
 
 /// The platform name used in messages.
 pub const PLATFORM_NAME: &str = "Linux";
-pub const UNSUPPORTED_FEATURES: &[PlatformFeature] = &[];
+pub const UNSUPPORTED_FEATURES: &[PlatformFeature] = &[PlatformFeature::WindowsServices];
 /// Path of the syslog daemon's socket.
 pub const SYSLOG_SOCKET: &str = "/dev/log";
-/// The program that opens a URL in the user's browser.
-pub const URL_OPENER: &str = "xdg-open";
+/// The command that opens a URL in the user's browser.
+pub const URL_OPENER: &[&str] = &["xdg-open"];
 
 /// Flushes the file's contents to disk. After an error, the contents are undefined and the call must not be retried.
 pub fn sync_data(file: &File) -> io::Result<()> {

@@ -9,8 +9,8 @@ pub use super::portable::*;
 pub const PLATFORM_NAME: &str = "macOS";
 /// Path of the syslog daemon's socket.
 pub const SYSLOG_SOCKET: &str = "/var/run/syslog";
-/// The program that opens a URL in the user's browser.
-pub const URL_OPENER: &str = "open";
+/// The command that opens a URL in the user's browser.
+pub const URL_OPENER: &[&str] = &["open"];
 
 /// Flushes the file's contents to disk. After an error, the contents are undefined and the call must not be retried.
 ///

@@ -20,13 +20,13 @@ pub use sockets::*;
 
 use super::{PlatformFeature, ProcessorInfo, create_and_unlink, effective_user, private_file};
 
-pub const UNSUPPORTED_FEATURES: &[PlatformFeature] = &PlatformFeature::ALL;
+pub const UNSUPPORTED_FEATURES: &[PlatformFeature] = PlatformFeature::MISSING_ON_MACOS;
 #[cfg(not(target_os = "macos"))]
 pub const PLATFORM_NAME: &str = "the portable build";
 #[cfg(not(target_os = "macos"))]
 pub const SYSLOG_SOCKET: &str = "/dev/log";
 #[cfg(not(target_os = "macos"))]
-pub const URL_OPENER: &str = "xdg-open";
+pub const URL_OPENER: &[&str] = &["xdg-open"];
 
 #[cfg(not(target_os = "macos"))]
 pub fn sync_data(file: &File) -> io::Result<()> {

@@ -23,7 +23,7 @@ macro_rules! contract_tests {
                 file.rewind().unwrap();
                 let reopened = std::fs::read(system::path_of_open_file(&file)).unwrap();
                 assert_eq!(reopened, b"secret");
-                assert_eq!(file_mode(&file.metadata().unwrap()), 0o600);
+                assert_eq!(file_mode(&system::path_of_open_file(&file)).unwrap(), 0o600);
                 assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
             }
 

@@ -1,7 +1,9 @@
 //! Types shared by all platform implementations.
 
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
 
 use super::{Pid, Signal};
 
@@ -76,7 +78,7 @@ impl SignalMask {
 /// The working directory, environment and credentials of a process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProcessContext {
-    pub directory: std::path::PathBuf,
+    pub directory: PathBuf,
     /// Environment variables, in the form `NAME=value`.
     pub environment: Vec<String>,
     pub user: u32,
@@ -99,3 +101,103 @@ pub struct MemoryUsage {
 
 /// Key-value properties of a processor, as in Linux's `/proc/cpuinfo`.
 pub type ProcessorInfo = BTreeMap<String, String>;
+
+/// System identification, as reported by `uname`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KernelNames {
+    pub host_name: String,
+    /// Version of the kernel.
+    pub release: String,
+    /// Architecture, such as `x86_64`.
+    pub machine: String,
+}
+
+/// Identifies a file by device and inode, independently of its path.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FileIdentity {
+    pub device: u64,
+    pub inode: u64,
+}
+
+/// Size and usage of a file system.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FileSystemSpace {
+    pub total_bytes: u64,
+    /// Free space, excluding the blocks reserved for root.
+    pub available_bytes: u64,
+    pub used_bytes: u64,
+    pub inodes: u64,
+    pub free_inodes: u64,
+}
+
+/// The shell that suggested commands are quoted for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ShellSyntax {
+    Posix,
+    PowerShell,
+}
+
+/// A message to the service manager that has started this process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ServiceNotification<'a> {
+    /// Startup or a reload has finished, with an optional status line.
+    Ready(Option<&'a str>),
+    /// Startup has finished, and this process replaces the service's main process.
+    ReadyAsMainProcess,
+    /// Startup needs more time.
+    StillStarting {
+        status: &'a str,
+        for_micros: u32,
+    },
+    Reloading,
+    Status(&'a str),
+    Stopping,
+    WatchdogPing,
+}
+
+/// The default locations of the agent's files on Windows.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ServiceDirectories {
+    pub root: PathBuf,
+    pub config: PathBuf,
+    pub data: PathBuf,
+    pub logs: PathBuf,
+    pub log_file: PathBuf,
+    /// Contains the cause of the service's last failure.
+    pub failure_file: PathBuf,
+}
+
+impl ServiceDirectories {
+    #[must_use]
+    pub fn below(root: PathBuf) -> Self {
+        let logs = root.join("logs");
+        Self {
+            config: root.join("config"),
+            data: root.join("data"),
+            log_file: logs.join("weft.log"),
+            failure_file: logs.join("last-failure.txt"),
+            logs,
+            root,
+        }
+    }
+}
+
+/// The command line and account of a Windows service.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ServiceSpec {
+    pub program: PathBuf,
+    pub arguments: Vec<OsString>,
+    pub account: String,
+}
+
+/// The state of a Windows service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SystemServiceState {
+    Running,
+    Stopped,
+    Paused,
+    StartPending,
+    StopPending,
+    ContinuePending,
+    PausePending,
+}

@@ -1,24 +1,22 @@
 //! System calls that are identical on Linux and macOS.
 
+mod commands;
 mod files;
 mod packet_info;
 mod processes;
+mod service;
 mod sockets;
 
+pub use commands::*;
 pub use files::*;
 pub use packet_info::*;
 pub use processes::*;
+pub use service::*;
 pub use sockets::*;
 
-/// System identification, as reported by `uname`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KernelNames {
-    pub host_name: String,
-    /// Version of the kernel.
-    pub release: String,
-    /// Architecture, such as `x86_64`.
-    pub machine: String,
-}
+use super::{KernelNames, ShellSyntax};
+
+pub const SHELL_SYNTAX: ShellSyntax = ShellSyntax::Posix;
 
 #[must_use]
 pub fn kernel_names() -> KernelNames {

@@ -20,6 +20,7 @@ use std::time::Duration;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::sync::{broadcast, mpsc, oneshot};
+use weft_base::platform;
 use weft_proto::clock::Clock;
 use weft_proto::coordinate::Coordinate;
 
@@ -145,7 +146,7 @@ impl Gossip {
         mut config: GossipDriverConfig,
         clock: Arc<dyn Clock>,
     ) -> Result<Self, GossipError> {
-        let (udp, tcp, bound) = bind(config.bind).await?;
+        let (udp, tcp, bound) = bind(config.bind)?;
         let advertise = &mut config.core.advertise;
         if advertise.port() == 0 {
             advertise.set_port(bound.port());
@@ -642,7 +643,7 @@ fn initial_keyring(config: &mut GossipDriverConfig) -> Result<Option<GossipKeyri
 }
 
 /// Binds UDP and TCP to one address; port 0 picks a port that is free for both.
-async fn bind(address: SocketAddr) -> Result<(UdpSocket, TcpListener, SocketAddr), GossipError> {
+fn bind(address: SocketAddr) -> Result<(UdpSocket, TcpListener, SocketAddr), GossipError> {
     let failed = |protocol, address| {
         move |cause| GossipError::Bind {
             protocol,
@@ -652,11 +653,9 @@ async fn bind(address: SocketAddr) -> Result<(UdpSocket, TcpListener, SocketAddr
     };
     let mut tries = 16;
     loop {
-        let tcp = TcpListener::bind(address)
-            .await
-            .map_err(failed("tcp", address))?;
+        let tcp = platform::listen_tcp(address).map_err(failed("tcp", address))?;
         let bound = tcp.local_addr().map_err(failed("tcp", address))?;
-        match UdpSocket::bind(bound).await {
+        match platform::listen_udp(bound) {
             Ok(udp) => return Ok((udp, tcp, bound)),
             Err(_) if address.port() == 0 && tries > 0 => tries -= 1,
             Err(cause) => return Err(failed("udp", bound)(cause)),

@@ -115,12 +115,10 @@ pub(crate) fn read_credential(path: &Path, is_jwt: bool) -> Result<Secret<String
     if !path.metadata().map_err(|why| unusable(&why))?.is_file() {
         return Err(unusable(&"it is not a regular file"));
     }
-    let mut text = String::new();
     let file = std::fs::File::open(path).map_err(|why| unusable(&why))?;
-    let read = file.take(FILE_BYTES_MAX).read_to_string(&mut text);
-    let text = Secret::new(text);
-    read.map_err(|why| unusable(&why))?;
-    let word = text.reveal().trim_start_matches('\u{feff}').trim();
+    let text = weft_base::text_encoding::read_to_string(file.take(FILE_BYTES_MAX));
+    let text = Secret::new(text.map_err(|why| unusable(&why))?);
+    let word = text.reveal().trim();
     // Disallow `=` to avoid sending base64-encoded keys, which end with that character.
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.@:+/".contains(c);
     if word.is_empty() || !word.chars().all(is_plain) || (is_jwt && word.split('.').count() != 3) {

@@ -17,7 +17,7 @@ fn with_endpoints(ports: Range<u16>) -> ProxySnapshot {
 
 /// Applies the snapshots in order, and returns the size of each request that the process accepted.
 async fn request_sizes(snapshots: &[ProxySnapshot], supports_deltas: bool) -> Vec<usize> {
-    let (ours, theirs) = tokio::net::UnixStream::pair().unwrap();
+    let (ours, theirs) = weft_base::platform::async_unix::UnixStream::pair().unwrap();
     let agent = async {
         let (mut client, ..) =
             ProxyProcessClient::connect(ours, "", Arc::default(), Arc::default())

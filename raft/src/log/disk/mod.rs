@@ -93,7 +93,7 @@ impl FileDisk {
                 .skip(1)
                 .take_while(|a| !a.as_os_str().is_empty())
             {
-                File::open(ancestor)?.sync_all()?;
+                platform::sync_directory(ancestor)?;
             }
         }
         Ok(Self { dir })
@@ -135,7 +135,7 @@ impl LogDisk for FileDisk {
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        std::fs::rename(self.at(from), self.at(to))
+        platform::rename(&self.at(from), &self.at(to))
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
@@ -143,7 +143,7 @@ impl LogDisk for FileDisk {
     }
 
     fn sync_dir(&self) -> io::Result<()> {
-        File::open(&self.dir)?.sync_all()
+        platform::sync_directory(&self.dir)
     }
 
     fn lock(&self) -> io::Result<Box<dyn DiskLock>> {
@@ -208,7 +208,7 @@ pub(super) fn lock_dir(dir: &Path) -> io::Result<Box<dyn DiskLock>> {
         .create(true)
         .truncate(false)
         .open(&path)?;
-    match file.try_lock() {
+    match platform::try_lock(&file) {
         Ok(()) => {}
         Err(TryLockError::WouldBlock) => {
             let mut text = String::new();

@@ -53,6 +53,9 @@ pub(crate) async fn register(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     // The ID may belong to an existing check of another service. Replacing that check requires write access to both
     // services.
     require_on(&call, &check.id)?;
+    if let Some(need) = check.platform_need() {
+        super::agent_service::require_platform("service.setting", need)?;
+    }
     if check.token.is_empty() {
         call.sent_token().clone_into(&mut check.token);
     }

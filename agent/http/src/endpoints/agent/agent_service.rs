@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use http::StatusCode;
 use http::header::{ACCEPT, CONTENT_TYPE, HeaderName, HeaderValue};
-use weft_base::platform::PlatformFeature;
 use weft_catalog::acl::{AclAccess, AclResource};
 use weft_catalog::config_entry::effect;
 use weft_catalog::mesh;
 use weft_config::definition::{
-    AggregateStatus, DefinitionError, RegistrationSource, ServiceDefinition, UnknownKeys,
+    AggregateStatus, DefinitionError, PlatformNeed, RegistrationSource, ServiceDefinition,
+    UnknownKeys,
 };
 use weft_local::{RegisterOptions, ServiceHealth};
 use weft_proto::json::{JsonObject, JsonWriter, records};
@@ -57,14 +57,9 @@ pub(crate) async fn register(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     {
         authorize(&call, one)?;
         host_access::authorize(&call, &one.service, &definition.service)?;
-        if weft_catalog::mesh::is_transparent(&one.service) {
-            PlatformFeature::TransparentCapture
-                .require()
-                .map_err(|error| {
-                    ApiError::bad_request("service.setting", format!("Proxy.Mode: {error}"))
-                        .with_hint(error.hint())
-                })?;
-        }
+    }
+    for need in definition.platform_needs() {
+        require_platform("service.setting", need)?;
     }
     namespace::require(&call, &definition.service.namespace).await?;
     // Do not store the agent's default token with the registration, because it may change. The local registration token
@@ -93,6 +88,13 @@ pub(crate) async fn register(mut call: ApiCall) -> Result<ApiReply, ApiError> {
         .filter(|notice| !call.has_warning_about(&notice.field))
         .map(|notice| notice.message_for(&subject));
     Ok(with_warnings(reply, warnings.collect()))
+}
+
+/// Rejects a setting that this platform does not support.
+pub(super) fn require_platform(reason: &'static str, need: PlatformNeed) -> Result<(), ApiError> {
+    need.feature.require().map_err(|error| {
+        ApiError::bad_request(reason, format!("{}: {error}", need.field)).with_hint(error.hint())
+    })
 }
 
 /// Checks the permissions for a registration.

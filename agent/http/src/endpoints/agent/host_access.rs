@@ -175,7 +175,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("data");
         std::fs::create_dir(&data).unwrap();
-        std::os::unix::fs::symlink(&data, dir.path().join("link")).unwrap();
+        weft_base::platform::create_symlink(&data, &dir.path().join("link")).unwrap();
         let places = AgentPlaces {
             paths: vec![data],
             ..AgentPlaces::default()

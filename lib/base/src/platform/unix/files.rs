@@ -1,6 +1,6 @@
 //! File permissions, file identity, positional I/O and file system usage.
 
-use std::fs::{self, DirBuilder, File, Metadata, OpenOptions, Permissions};
+use std::fs::{self, DirBuilder, File, Metadata, OpenOptions, Permissions, TryLockError};
 use std::io::{self, IoSlice};
 use std::os::fd::{AsFd, AsRawFd as _};
 use std::os::unix::fs::{
@@ -14,25 +14,31 @@ use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::fs::{FallocateFlags, OFlags};
 use rustix::io::Errno;
 
+use super::effective_user;
+use crate::platform::{FileIdentity, FileSystemSpace};
+
+/// Options for opening a file. On Windows, this type also carries the permissions of a new file.
+pub type FileOptions = OpenOptions;
+
 /// Maximum number of slices per `pwritev` (`IOV_MAX` on Linux and macOS).
 const SLICES_MAX: usize = 1_024;
 
 /// Returns options for creating a file that only its owner can access.
 #[must_use]
-pub fn private_file() -> OpenOptions {
+pub fn private_file() -> FileOptions {
     file_with_mode(0o600)
 }
 
 /// Returns options for creating a file with `mode`, subject to the umask.
 #[must_use]
-pub fn file_with_mode(mode: u32) -> OpenOptions {
+pub fn file_with_mode(mode: u32) -> FileOptions {
     let mut options = OpenOptions::new();
     options.mode(mode);
     options
 }
 
 /// Opens `path` with `O_NONBLOCK`, so that opening a named pipe does not wait for the other end.
-pub fn open_without_blocking(options: &mut OpenOptions, path: &Path) -> io::Result<File> {
+pub fn open_without_blocking(options: &mut FileOptions, path: &Path) -> io::Result<File> {
     options
         .custom_flags(OFlags::NONBLOCK.bits().cast_signed())
         .open(path)
@@ -63,15 +69,59 @@ pub fn set_file_mode(file: &File, mode: u32) -> io::Result<()> {
 }
 
 /// Returns the owner, group and other permission bits.
-#[must_use]
-pub fn file_mode(metadata: &Metadata) -> u32 {
-    metadata.mode() & 0o777
+pub fn file_mode(path: &Path) -> io::Result<u32> {
+    Ok(path.metadata()?.mode() & 0o777)
 }
 
 /// Returns the user id of the file's owner.
 #[must_use]
 pub fn file_owner(metadata: &Metadata) -> u32 {
     metadata.uid()
+}
+
+/// Restricts a new data directory to the agent's account and the administrators. Returns a description of the problem if
+/// other users keep access.
+///
+/// Does nothing on Unix, where the mode of the directory is the operator's choice, and its contents are private.
+pub const fn restrict_data_directory(_path: &Path) -> io::Result<Option<String>> {
+    Ok(None)
+}
+
+/// Returns a description of the problem and its remedy if other users can access the secret file at `path`. The owner of
+/// `data_dir` is the user that the agent runs as.
+pub fn secret_exposure(path: &Path, data_dir: Option<&Path>) -> io::Result<Option<String>> {
+    let access = path.metadata()?;
+    let directory = data_dir.map(Path::metadata).transpose()?;
+    // Allow group read on a root-owned file, because a non-root service can read it only through its group or a POSIX
+    // ACL, which shows up as group permissions. systemd passes credentials this way (see "Credentials" in
+    // systemd.exec(5)).
+    let service_user = directory.as_ref().map_or_else(effective_user, file_owner);
+    let is_of_root = file_owner(&access) == 0 && service_user != 0;
+    let allowed = if is_of_root { 0o640 } else { 0o600 };
+    let mode = access.mode() & 0o777;
+    Ok((mode & 0o077 & !allowed != 0).then(|| {
+        let path = path.display();
+        format!("can be used by others (mode {mode:04o}); run chmod {allowed:o} {path}")
+    }))
+}
+
+pub fn create_symlink(target: &Path, link: &Path) -> io::Result<()> {
+    std::os::unix::fs::symlink(target, link)
+}
+
+/// Atomically replaces `to` with `from`.
+pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
+    fs::rename(from, to)
+}
+
+/// Makes the creation, renaming and removal of the directory's files durable.
+pub fn sync_directory(path: &Path) -> io::Result<()> {
+    File::open(path)?.sync_all()
+}
+
+/// Takes an exclusive lock that is released when `file` is closed. Other processes can still read the file.
+pub fn try_lock(file: &File) -> Result<(), TryLockError> {
+    file.try_lock()
 }
 
 /// Changes a file's owner without following symbolic links. Passing `None` leaves the user or group unchanged.
@@ -84,16 +134,16 @@ pub fn is_socket(metadata: &Metadata) -> bool {
     metadata.file_type().is_socket()
 }
 
-/// Identifies a file by device and inode, independently of its path.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FileIdentity {
-    pub device: u64,
-    pub inode: u64,
-}
-
 impl FileIdentity {
-    #[must_use]
-    pub fn of(metadata: &Metadata) -> Self {
+    pub fn of(file: &File) -> io::Result<Self> {
+        Ok(Self::from_metadata(&file.metadata()?))
+    }
+
+    pub fn at(path: &Path) -> io::Result<Self> {
+        Ok(Self::from_metadata(&path.metadata()?))
+    }
+
+    fn from_metadata(metadata: &Metadata) -> Self {
         Self {
             device: metadata.dev(),
             inode: metadata.ino(),
@@ -186,30 +236,37 @@ pub fn write_unbuffered(output: impl AsFd, bytes: &[u8]) -> io::Result<usize> {
     Ok(rustix::io::write(output, bytes)?)
 }
 
-/// Waits until `output` is writable. Returns `false` only on timeout. Other errors are ignored here and surface on the
-/// next write.
-#[must_use]
-pub fn wait_until_writable(output: impl AsFd, timeout: Duration) -> bool {
-    let timeout = Timespec::try_from(timeout).ok();
-    let mut outputs = [PollFd::new(&output, PollFlags::OUT)];
-    rustix::event::poll(&mut outputs, timeout.as_ref()) != Ok(0)
+/// A stream that a [`PolledOutput`] can write to.
+pub trait OutputStream: AsFd {}
+
+impl<W: AsFd> OutputStream for W {}
+
+/// An output such as standard output, whose writer can wait with a time limit for a slow reader.
+pub struct PolledOutput<W>(W);
+
+impl<W: OutputStream> PolledOutput<W> {
+    pub const fn new(output: W) -> io::Result<Self> {
+        Ok(Self(output))
+    }
+
+    /// Returns `false` only on timeout. Other errors are ignored here and surface on the next write.
+    #[must_use]
+    pub fn wait_until_writable(&self, timeout: Duration) -> bool {
+        let timeout = Timespec::try_from(timeout).ok();
+        let mut outputs = [PollFd::new(&self.0, PollFlags::OUT)];
+        rustix::event::poll(&mut outputs, timeout.as_ref()) != Ok(0)
+    }
+
+    /// Writes without buffering. After a successful wait, up to 4,096 bytes are written without blocking.
+    pub fn write(&self, bytes: &[u8]) -> io::Result<usize> {
+        write_unbuffered(&self.0, bytes)
+    }
 }
 
 /// Returns the I/O error that a failing disk produces. Used for fault injection.
 #[must_use]
 pub fn disk_failure() -> io::Error {
     Errno::IO.into()
-}
-
-/// Size and usage of a file system.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FileSystemSpace {
-    pub total_bytes: u64,
-    /// Free space, excluding the blocks reserved for root.
-    pub available_bytes: u64,
-    pub used_bytes: u64,
-    pub inodes: u64,
-    pub free_inodes: u64,
 }
 
 /// Returns the size and usage of the file system that contains `path`.
@@ -227,11 +284,7 @@ pub fn file_system_space(path: &Path) -> io::Result<FileSystemSpace> {
 
 /// Creates a private file in `dir` and immediately unlinks it.
 pub(in crate::platform) fn create_and_unlink(dir: &Path) -> io::Result<File> {
-    use rand::TryRng as _;
-    let number = rand::rngs::SysRng
-        .try_next_u64()
-        .map_err(io::Error::other)?;
-    let path = dir.join(format!(".weft-{number:016x}.tmp"));
+    let path = crate::platform::temporary_path(dir)?;
     let file = private_file()
         .read(true)
         .write(true)

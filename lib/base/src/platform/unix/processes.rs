@@ -36,10 +36,6 @@ pub fn signal_process(pid: Pid, signal: Signal) -> io::Result<()> {
     Ok(rustix::process::kill_process(pid, signal)?)
 }
 
-pub fn signal_process_group(leader: Pid, signal: Signal) -> io::Result<()> {
-    Ok(rustix::process::kill_process_group(leader, signal)?)
-}
-
 /// Makes the command run in a new process group, so that it does not receive signals from this process's terminal.
 pub fn in_new_process_group(command: &mut Command) -> &mut Command {
     command.process_group(0)

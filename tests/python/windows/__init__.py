@@ -1,0 +1,1 @@
+"""Tests of weft.exe, which run under Wine."""
