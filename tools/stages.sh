@@ -65,7 +65,11 @@ NETWORK_FAULTS=(nft:nftables vde_switch:vde-switch wirefilter:vde-wirefilter)
 
 need_vault() { need_conda vault 2.0.1 vault; }
 
-need_powershell() { need_conda powershell 7.6.6 pwsh; }
+# The package's launcher does not work through a symbolic link.
+need_powershell() {
+  need_conda powershell $POWERSHELL
+  printf '#!/bin/sh\nexec "%s" "$@"\n' "$TOOLS_DIR/conda/powershell-$POWERSHELL/bin/pwsh" | install /dev/stdin "$TOOLS_DIR/bin/pwsh"
+}
 
 need_ui_packages() {
   need_node
@@ -74,8 +78,11 @@ need_ui_packages() {
 
 RUFF=ruff==0.17.8
 MOTO=moto==5.2.5
+POWERSHELL=7.6.6
 GRPC=grpcio==1.80.0
 WINDOWS=x86_64-pc-windows-gnu
+PORTABLE_CRATES=(base proto api catalog gossip cluster identity outbound vault client config dns acl audit local login
+  discovery diagnostics explain mesh proxy http cli)
 TERRAFORM_PROVIDER=2.23.0
 
 need_nomad() {
@@ -572,6 +579,12 @@ stage_windows() {
   BUILT=$TARGET/$WINDOWS/debug tools/release-windows.sh "$(cargo pkgid -p weft | sed 's/.*[#@]//')" "$files"
   unzip -q "$files"/*.zip -d "$files"
   "$TOOLS_DIR/python/$GRPC/bin/python" -B -m tests.python.windows "$WEFT" "$files"
+}
+
+stage_windows_unit() {
+  local skipped
+  mapfile -t skipped < <(sed '/^#/d; /^$/d; s/^/--skip=/' tests/not-under-wine.txt)
+  tools/cross.sh $WINDOWS test --locked --no-fail-fast --lib "${PORTABLE_CRATES[@]/#/--package=weft-}" -- --quiet "${skipped[@]}"
 }
 
 stage_portable() {

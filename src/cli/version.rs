@@ -37,7 +37,9 @@ impl ProgramName {
     pub(crate) fn of(argv: &[String]) -> Self {
         let path = argv.first().map(std::path::Path::new);
         match path.and_then(std::path::Path::file_name) {
-            Some(name) if name == "consul" => Self::Consul,
+            Some(name) if name == "consul" || name.eq_ignore_ascii_case("consul.exe") => {
+                Self::Consul
+            }
             _ => Self::Weft,
         }
     }

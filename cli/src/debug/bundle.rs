@@ -119,6 +119,8 @@ impl DebugBundle {
             let _ = std::fs::remove_file(&target);
             failed("cannot write", &target, &error).hint(kept)
         })?;
+        // On Windows, an open file can keep its directory from being removed.
+        drop(self.files);
         std::fs::remove_dir_all(&self.directory)
             .map_err(|error| failed("cannot remove", &self.directory, &error))?;
         Ok((target, size))

@@ -77,7 +77,7 @@ impl<Io> TunnelDriver<Io> {
         let socket = socket(&self.io);
         let _ = platform::limit_unsent_bytes(socket, wanted.0 as u32);
         if wanted.1 != before.1 {
-            let _ = SockRef::from(socket).set_tcp_keepalive(&keepalive(wanted.1));
+            let _ = platform::set_keepalive(&SockRef::from(socket), keepalive(wanted.1));
         }
     }
 }

@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use socket2::TcpKeepalive;
+use weft_base::platform::KeepaliveProbes;
 
 use super::{StreamState, TunnelState};
 use crate::wire::{self, ResetReason, TunnelFrame};
@@ -30,14 +30,15 @@ const RETRANSMISSION_SECONDS_MAX: u32 = 120;
 const PROBES_MAX: u32 = 100;
 
 /// Returns TCP keepalive settings that tolerate an outage of `outage_seconds`.
-pub(super) fn keepalive(outage_seconds: u32) -> TcpKeepalive {
+pub(super) fn keepalive(outage_seconds: u32) -> KeepaliveProbes {
     let interval = outage_seconds
         .div_ceil(PROBES_MAX)
         .max(PING_AFTER_SECONDS / 2);
-    TcpKeepalive::new()
-        .with_time(Duration::from_secs(PING_AFTER_SECONDS.into()))
-        .with_interval(Duration::from_secs(interval.into()))
-        .with_retries(outage_seconds / interval + 2)
+    KeepaliveProbes {
+        idle: Duration::from_secs(PING_AFTER_SECONDS.into()),
+        interval: Duration::from_secs(interval.into()),
+        retries: outage_seconds / interval + 2,
+    }
 }
 
 impl TunnelState {

@@ -22,6 +22,7 @@ use futures::future::BoxFuture;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
+use weft_base::platform::KeepaliveProbes;
 use weft_proto::v1;
 use weft_raft::{Peer, RaftDialer, RaftId, RaftStream};
 
@@ -314,9 +315,10 @@ async fn connect(address: &str) -> io::Result<TcpStream> {
 
 fn prepare(tcp: &TcpStream) -> io::Result<()> {
     tcp.set_nodelay(true)?;
-    let probes = TcpKeepalive::new()
-        .with_time(KEEPALIVE_IDLE)
-        .with_interval(KEEPALIVE_INTERVAL)
-        .with_retries(KEEPALIVE_PROBES);
-    SockRef::from(tcp).set_tcp_keepalive(&probes)
+    let probes = KeepaliveProbes {
+        idle: KEEPALIVE_IDLE,
+        interval: KEEPALIVE_INTERVAL,
+        retries: KEEPALIVE_PROBES,
+    };
+    platform::set_keepalive(&SockRef::from(tcp), probes)
 }

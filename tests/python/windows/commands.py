@@ -4,6 +4,7 @@ import json
 import os
 import signal
 import subprocess
+import urllib.parse
 
 from ..harness import Api, ask, until
 from .machine import DEMO, WEFT, WindowsScenario
@@ -68,7 +69,7 @@ class CommandScenario(WindowsScenario):
         weft("snapshot", "restore", snapshot)
         self.expect("restores the snapshot", weft("kv", "get", "a"), 0, "before")
         self.expect("runs a command with a lock", weft("lock", "job", "echo one&& echo two"), 0, "one\ntwo")
-        self.expect("writes a debug bundle", weft("debug", rf"-output={SCRIPTS}\bundle", "-duration=1s"), 0, "bundle")
+        self.expect("writes a debug bundle", weft("debug", rf"-output={SCRIPTS}\bundle", "-duration=5s", "-interval=5s"), 0, "bundle")
 
     def run_checks(self):
         self.windows.write(rf"{SCRIPTS}\check.cmd", "@echo disk %~1\n@exit /b %2\n", "ascii")
@@ -76,22 +77,24 @@ class CommandScenario(WindowsScenario):
             "batch file": ({"Args": [rf"{SCRIPTS}\check.cmd", "is fine", "0"]}, "passing disk is fine"),
             "cmd": ({"Args": ["cmd", "/c", rf'"{SCRIPTS}\check.cmd" "is full" 1']}, "warning disk is full"),
             "slashes": ({"Args": ["C:/Program Files/My App/check", "failed", "2"]}, "critical disk failed"),
-            "timeout": ({"Args": ["cmd", "/c", DEMO, "hello", "127.0.0.1:9100", "x"], "Timeout": "5s"}, "critical"),
+            "timeout": ({"Args": ["cmd", "/c", DEMO, "hello", "127.0.0.1:9100", "x"], "Timeout": "5s"}, "critical Timed out"),
             "running service": ({"OSService": "PlugPlay"}, 'passing Service "PlugPlay" is healthy'),
             "stopped service": ({"OSService": "Spooler"}, "critical Service \"Spooler\" is not running: Stopped"),
             "missing service": ({"OSService": "MSSQL$SQL EXPRESS"}, "is not installed"),
             "http": ({"HTTP": "http://localhost:8500/v1/status/leader"}, "passing"),
             "tcp": ({"TCP": "127.0.0.1:8500"}, "passing"),
             "closed tcp": ({"TCP": "127.0.0.1:9"}, "refused"),
-            "closed udp": ({"UDP": "127.0.0.1:9"}, "critical"),
+            "closed udp": ({"UDP": "127.0.0.1:9", "Timeout": "1s"}, "critical"),
         }
         for name, (check, _) in checks.items():
-            self.api.put("/agent/check/register", {"Name": name, "Interval": "1h", "Status": "warning"} | check)
+            self.api.put("/agent/check/register", {"Name": name, "Interval": "1s", "Status": "warning"} | check)
             if name == "timeout":
                 self.soon("a check's grandchild starts", lambda: ask("http://127.0.0.1:9100"), "hello")
         for name, (_, text) in checks.items():
             self.soon(f"check: {name}", lambda name=name: self.check_result(name), text)
-        self.report.soon("a timeout ends the grandchild", lambda: ask("http://127.0.0.1:9100"), None)
+        for name in checks:
+            self.api.put(f"/agent/check/deregister/{urllib.parse.quote(name)}")
+        self.report.soon("ending a check ends the grandchild", lambda: ask("http://127.0.0.1:9100"), None)
 
     def check_result(self, name):
         check = self.api.get("/agent/checks")[name]

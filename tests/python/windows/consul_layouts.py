@@ -35,7 +35,8 @@ def definitions(token):
 
 
 def ansible(common, token, address):
-    root = "/ProgramData/consul"
+    # The role writes `/ProgramData/consul`. Windows reads both forms as the current drive, but Wine only this form.
+    root = r"\ProgramData/consul"
     ca, certificate, key = tls_files = [f"{root}/ssl/{name}" for name in ("ca.crt", "server.crt", "server.key")]
     defaults = {"ca_file": ca, "cert_file": certificate, "key_file": key, "tls_min_version": "TLSv1_2"}
     config = common | {

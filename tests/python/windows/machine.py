@@ -23,10 +23,13 @@ class WindowsMachine:
     def __init__(self, folder, build):
         self.folder, self.prefix = folder, folder / "wine"
         self.environment = {"PATH": os.environ["PATH"], "HOME": str(folder), "WINEPREFIX": str(self.prefix)}
-        self.prefix.mkdir()
+        # A new prefix needs a restart before its service control manager starts services.
+        self.run("cmd", "/c", "ver")
+        self.shut_down()
         # By default, Wine stops the services as soon as the last command has exited.
         subprocess.run(["wineserver", "--persistent"], env=self.environment, check=True, stderr=subprocess.DEVNULL)
-        self.run("cmd", "/c", "ver")
+        environment = self.environment | {"WINEDEBUG": "-all,err+eventlog"}
+        Program([WINE, "cmd", "/c", "ver"], folder / "events.log", env=environment).process.wait()
         self.path(WEFT).parent.mkdir()
         for program in (WEFT, DEMO):
             self.install(build / self.path(program).name, program)
@@ -35,6 +38,9 @@ class WindowsMachine:
         return self
 
     def __exit__(self, *_):
+        self.shut_down()
+
+    def shut_down(self):
         subprocess.run(["wineserver", "--kill"], env=self.environment, check=False)
         subprocess.run(["wineserver", "--wait"], env=self.environment, check=False)
 
@@ -83,6 +89,10 @@ class WindowsMachine:
         options = {"env": self.environment, "cwd": self.folder, "start_new_session": True}
         return Program([WINE, *command], self.folder / f"{log}.log", **options)
 
+    def events(self):
+        """Wine has no event log. It prints the events of services to the output of the command that has booted it."""
+        return (self.folder / "events.log").read_text(errors="replace")
+
     def service_status(self, name="weft"):
         return " ".join(self.run("sc", "query", name)[1].split())
 
@@ -93,4 +103,4 @@ class WindowsScenario(TextChecks):
 
     def expect(self, name, result, code, text):
         """Checks a command's exit code, and that its output contains `text`."""
-        self.report.check(name, (result[0], text if text in result[1] else result[1]), (code, text))
+        self.report.check(name, (code, text) if result[0] == code and text in result[1] else result, (code, text))

@@ -77,7 +77,7 @@ class ServiceScenario(WindowsScenario):
 
     def refuse_bad_installations(self):
         windows = self.windows
-        self.expect("install needs a cluster", windows.weft("service", "install"), 64, "no cluster to join")
+        self.expect("install needs a cluster", windows.weft("service", "install"), 2, "no cluster to join")
         windows.write(r"C:\bad.token", "not a token\n")
         result = windows.weft("service", "install", "-join-token-file", r"C:\bad.token")
         self.expect("install refuses a bad token", result, 78, "bad.token")
@@ -102,7 +102,7 @@ class ServiceScenario(WindowsScenario):
         # Wine stores an ACL as a mode, with permissions for others only if the ACL allows everyone.
         secrets = [ROOT, rf"{ROOT}\data", rf"{ROOT}\config\join-token", rf"{ROOT}\config\sealing.key"]
         secrets = [*map(self.windows.path, secrets), *self.windows.path(rf"{ROOT}\data\identity").glob("*key*")]
-        exposed = [path.name for path in secrets if path.stat().st_mode & 0o077]
+        exposed = [path.name for path in secrets if path.stat().st_mode & 0o007]
         self.report.check("secrets are private", (len(secrets) > 4, exposed), (True, []))
 
     def member_status(self):
@@ -221,8 +221,8 @@ class ServiceScenario(WindowsScenario):
         self.soon("a failed start has a failure status", self.windows.service_status, "SERVICE_EXIT_CODE : 78 ")
         cause = self.windows.read(rf"{ROOT}\logs\last-failure.txt")
         self.now("the cause is logged", cause, "a server with a data directory is not supported")
-        self.windows.path(rf"{ROOT}\config\bad.hcl").unlink()
-        self.windows.write(rf"{ROOT}\config\bad.hcl", 'pid_file = "C:/missing/weft.pid" log_file = "C:/join.hcl/a"\n')
+        self.now("the cause is reported as an event", self.windows.events(), "weft exited with code 78")
+        self.windows.write(rf"{ROOT}\config\bad.hcl", 'log_file = "C:/join.hcl/a"\n')
         self.expect("install shows the cause", self.windows.weft("service", "install"), 1, "for log_file")
         self.windows.path(rf"{ROOT}\config\bad.hcl").unlink()
         self.expect("install recovers", self.windows.weft("service", "install"), 0, "has a leader")

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use socket2::{SockRef, Type};
+use weft_base::platform::KeepaliveProbes;
 use weft_base::platform::async_unix::UnixListener;
 use weft_base::platform::{self, DisconnectWatch, UnregisteredAcceptor};
 
@@ -97,11 +98,12 @@ fn bind_tcp(address: SocketAddr) -> std::io::Result<TcpListener> {
 /// Sets the TCP options on the listener. Accepted connections inherit these options.
 fn set_tcp_options(listener: &SockRef<'_>) -> std::io::Result<()> {
     listener.set_tcp_nodelay(true)?;
-    let probes = socket2::TcpKeepalive::new()
-        .with_time(KEEPALIVE_IDLE)
-        .with_interval(KEEPALIVE_INTERVAL)
-        .with_retries(KEEPALIVE_RETRIES);
-    listener.set_tcp_keepalive(&probes)
+    let probes = KeepaliveProbes {
+        idle: KEEPALIVE_IDLE,
+        interval: KEEPALIVE_INTERVAL,
+        retries: KEEPALIVE_RETRIES,
+    };
+    platform::set_keepalive(listener, probes)
 }
 
 #[cfg(test)]

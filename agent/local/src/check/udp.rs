@@ -43,16 +43,16 @@ async fn probe(
             failure = reason;
             continue;
         }
-        match tokio::time::timeout(limit, exchange(address)).await {
-            // Both a response and a timeout count as success.
-            Ok(Ok(())) | Err(_) => return Ok(()),
-            Ok(Err(error)) => failure = format!("udp {address}: {}", go_error_text(&error)),
+        match exchange(address, limit).await {
+            Ok(()) => return Ok(()),
+            Err(error) => failure = format!("udp {address}: {}", go_error_text(&error)),
         }
     }
     Err(failure)
 }
 
-async fn exchange(address: SocketAddr) -> std::io::Result<()> {
+/// Both a response and a timeout count as success.
+async fn exchange(address: SocketAddr, limit: Duration) -> std::io::Result<()> {
     let own: SocketAddr = match address {
         SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
         SocketAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, 0).into(),
@@ -61,5 +61,11 @@ async fn exchange(address: SocketAddr) -> std::io::Result<()> {
     // Only a connected socket reports ICMP errors.
     socket.connect(address).await?;
     socket.send(&[]).await?;
-    socket.recv(&mut [0; 1]).await.map(drop)
+    // Windows reports an error if the response is larger than the buffer.
+    let mut response = Vec::with_capacity(usize::from(u16::MAX));
+    match tokio::time::timeout(limit, socket.recv_buf(&mut response)).await {
+        Ok(received) => received.map(drop),
+        // Not every system wakes a receiver for an ICMP error.
+        Err(_) => socket.take_error()?.map_or(Ok(()), Err),
+    }
 }

@@ -215,6 +215,7 @@ impl RegistrationLog {
         }
         let bodies = objects.iter().map(|(key, body)| Ok((key, body.clone())));
         let log = Self::write_new_file(dir, bodies, 0)?;
+        platform::rename(&dir.join(TEMP_LOG), &dir.join(LOG))?;
         log.sync_dir()?;
         Ok(log)
     }
@@ -356,6 +357,7 @@ impl RegistrationLog {
             .iter()
             .map(|(key, place)| Ok((key, self.body(*place)?)));
         let new_log = Self::write_new_file(&self.dir, bodies, more)?;
+        self.replace_with(&new_log.file)?;
         tracing::debug!(
             file.path = %self.dir.join(LOG).display(),
             live_bytes = new_log.live_bytes,
@@ -369,6 +371,22 @@ impl RegistrationLog {
         synced
     }
 
+    /// Renames the temporary file, which `new_file` has open, over the log. On error, the log is unchanged.
+    fn replace_with(&mut self, new_file: &File) -> io::Result<()> {
+        let path = self.dir.join(LOG);
+        if platform::CAN_REPLACE_OPEN_FILE {
+            return platform::rename(&self.dir.join(TEMP_LOG), &path);
+        }
+        // If the old file cannot be reopened, nothing must be appended to the handle that has taken its place.
+        self.needs_rewrite = true;
+        self.file = new_file.try_clone()?;
+        let renamed = platform::rename(&self.dir.join(TEMP_LOG), &path);
+        if renamed.is_err() {
+            self.file = OpenOptions::new().read(true).write(true).open(path)?;
+        }
+        renamed
+    }
+
     fn body(&self, place: RecordOffset) -> io::Result<String> {
         let mut bytes = vec![0; place.len];
         platform::read_exact_at(&self.file, &mut bytes, place.at)?;
@@ -379,6 +397,7 @@ impl RegistrationLog {
         Ok(record.body.to_owned())
     }
 
+    /// Writes and syncs the temporary file.
     fn write_new_file<'a>(
         dir: &Path,
         bodies: impl Iterator<Item = io::Result<(&'a SavedObjectKey, String)>>,
@@ -423,7 +442,6 @@ impl RegistrationLog {
         log.zero(more + PREALLOCATE_MIN_BYTES.max(2 * log.live_bytes))?;
         log.file.sync_all()?;
         log.synced = log.end;
-        platform::rename(&dir.join(TEMP_LOG), &dir.join(LOG))?;
         Ok(log)
     }
 

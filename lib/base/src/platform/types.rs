@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
+use std::time::Duration;
 
 use super::{Pid, Signal};
 
@@ -128,6 +129,14 @@ pub struct FileSystemSpace {
     pub used_bytes: u64,
     pub inodes: u64,
     pub free_inodes: u64,
+}
+
+/// When TCP probes an idle connection, and how many probes may fail before the connection is closed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct KeepaliveProbes {
+    pub idle: Duration,
+    pub interval: Duration,
+    pub retries: u32,
 }
 
 /// The shell that suggested commands are quoted for.

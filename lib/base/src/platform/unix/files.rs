@@ -20,6 +20,9 @@ use crate::platform::{FileIdentity, FileSystemSpace};
 /// Options for opening a file. On Windows, this type also carries the permissions of a new file.
 pub type FileOptions = OpenOptions;
 
+/// Whether [`rename`] can replace a file that this process has open.
+pub const CAN_REPLACE_OPEN_FILE: bool = true;
+
 /// Maximum number of slices per `pwritev` (`IOV_MAX` on Linux and macOS).
 const SLICES_MAX: usize = 1_024;
 

@@ -8,12 +8,12 @@ pub use std::os::unix::net::{UnixDatagram, UnixListener, UnixStream};
 use std::path::Path;
 
 use rustix::io::Errno;
-use socket2::{Domain, SockRef, Socket, Type};
+use socket2::{Domain, SockRef, Socket, TcpKeepalive, Type};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
 use super::{is_socket, set_mode};
-use crate::platform::accept_nonblocking;
+use crate::platform::{KeepaliveProbes, accept_nonblocking};
 
 /// Tokio's Unix sockets.
 pub mod async_unix {
@@ -95,6 +95,14 @@ pub(in crate::platform) fn register_readable<T: AsFd + AsRawFd>(
     descriptor: T,
 ) -> io::Result<AsyncFd<T>> {
     AsyncFd::with_interest(descriptor, Interest::READABLE)
+}
+
+pub fn set_keepalive(socket: &Socket, probes: KeepaliveProbes) -> io::Result<()> {
+    let keepalive = TcpKeepalive::new()
+        .with_time(probes.idle)
+        .with_interval(probes.interval)
+        .with_retries(probes.retries);
+    socket.set_tcp_keepalive(&keepalive)
 }
 
 /// Sets the length of the listener's accept queue.

@@ -23,6 +23,9 @@ use windows_sys::Win32::System::IO::OVERLAPPED;
 use super::{FileOptions, check, has_code, private_file, unavailable, wide};
 use crate::platform::{FileIdentity, FileSystemSpace};
 
+/// Only NTFS can replace an open file.
+pub const CAN_REPLACE_OPEN_FILE: bool = false;
+
 /// Pauses between attempts to rename a file that is in use, which add up to about two seconds.
 const RENAME_PAUSES_MILLIS: [u64; 9] = [5, 10, 20, 40, 80, 160, 320, 640, 700];
 /// Paths of this length need the `\\?\` prefix. The limit for a directory is 12 below `MAX_PATH`.

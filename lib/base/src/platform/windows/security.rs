@@ -14,7 +14,7 @@ use windows_sys::Win32::Security::Authorization::{
 use windows_sys::Win32::Security::{
     ACCESS_ALLOWED_ACE, ACL, DACL_SECURITY_INFORMATION, GetAce, GetSecurityDescriptorDacl,
     GetTokenInformation, OWNER_SECURITY_INFORMATION, PROTECTED_DACL_SECURITY_INFORMATION, PSID,
-    SECURITY_ATTRIBUTES, TOKEN_QUERY, TOKEN_USER, TokenUser,
+    SECURITY_ATTRIBUTES, SetFileSecurityW, TOKEN_QUERY, TOKEN_USER, TokenUser,
 };
 use windows_sys::Win32::System::Threading::{GetCurrentProcess, OpenProcessToken};
 
@@ -99,6 +99,13 @@ impl SecurityDescriptor {
                 null_mut(),
                 acl,
                 null(),
+            ))?;
+            // Wine ignores the protection above, and adds the parent's entries. This call never inherits, but would not
+            // update a directory's files.
+            check(SetFileSecurityW(
+                path.as_ptr(),
+                DACL_SECURITY_INFORMATION,
+                self.0.0,
             ))
         }
     }

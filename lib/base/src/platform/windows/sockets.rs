@@ -8,14 +8,14 @@ pub use std::os::windows::io::{BorrowedSocket as BorrowedFd, OwnedSocket as Owne
 use std::ptr::null_mut;
 use std::time::Duration;
 
-use socket2::{Domain, SockRef, Socket, Type};
+use socket2::{Domain, SockRef, Socket, TcpKeepalive, Type};
 use windows_sys::Win32::Networking::WinSock::{
     SIO_UDP_CONNRESET, SIO_UDP_NETRESET, SO_EXCLUSIVEADDRUSE, SOCKET, SOL_SOCKET, WSAEADDRNOTAVAIL,
     WSAEAFNOSUPPORT, WSAIoctl, setsockopt,
 };
 
 use super::{Pid, check, size_u32};
-use crate::platform::TcpListenerInfo;
+use crate::platform::{KeepaliveProbes, TcpListenerInfo};
 
 pub const BALANCES_SHARED_PORTS: bool = false;
 /// `SOMAXCONN`, which lets Windows choose the length of the accept queue.
@@ -118,6 +118,16 @@ pub fn bind(socket: &Socket, address: SocketAddr) -> io::Result<()> {
         let message = "the port is in use, or reserved (netsh interface ipv4 show excludedportrange protocol=tcp)";
         io::Error::new(io::ErrorKind::AddrInUse, message)
     })
+}
+
+pub fn set_keepalive(socket: &Socket, probes: KeepaliveProbes) -> io::Result<()> {
+    let keepalive = TcpKeepalive::new()
+        .with_time(probes.idle)
+        .with_interval(probes.interval);
+    // Windows Server 2016 rejects the number of probes, and always sends ten.
+    socket
+        .set_tcp_keepalive(&keepalive.clone().with_retries(probes.retries))
+        .or_else(|_| socket.set_tcp_keepalive(&keepalive))
 }
 
 pub fn set_backlog(listener: &TcpListener, backlog: i32) -> io::Result<()> {
