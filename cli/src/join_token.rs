@@ -178,6 +178,9 @@ async fn create(client: AgentHttpClient, args: &JoinTokenCreateArgs) -> CliResul
         "  weft setup -join-token-file=FILE                          # installs and starts the systemd service"
     );
     note!(
+        "  weft service install -join-token-file FILE                # installs and starts the Windows service"
+    );
+    note!(
         "  weft agent -data-dir=/var/lib/weft -join-token-file=FILE  # runs the agent in the foreground"
     );
     Ok(())

@@ -66,14 +66,18 @@ pub fn run(
     };
     let refuse =
         |why: String| CliFailure::new(CliExit::Config, format!("{why}\nConfig validation failed"));
-    let config = load_strictly(&request).map_err(|problems| {
+    let mut config = load_strictly(&request).map_err(|problems| {
         let failure = refuse(problems.to_string());
         match entry_file {
             Some(file) => failure.hint(separation_hint(&file)),
             None => failure,
         }
     })?;
-    let refusals = weft_config::exposed_after_join(&config, gets_keys(&config));
+    let gets_keys = gets_keys(&config);
+    config
+        .warnings
+        .retain(|warning| !(gets_keys && warning.is_resolved_by_joining()));
+    let refusals = weft_config::exposed_after_join(&config, gets_keys);
     let startup_check = check_start(&config);
     if args.format.output == OutputFormat::Json {
         let exposed: Vec<_> = refusals

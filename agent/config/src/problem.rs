@@ -16,6 +16,9 @@ const WORD_CHARS_MAX: usize = 200;
 /// Maximum number of characters of a message.
 const MESSAGE_CHARS_MAX: usize = 800;
 
+pub(crate) const NO_KEY_MATERIAL: &str =
+    "bind_addr is not set and there is no key material: RPC and gossip listen on 127.0.0.1 only";
+
 /// Stable code of a problem. The codes are documented in `docs/src/reference/errors-and-exit-codes.md`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ProblemCode {
@@ -113,6 +116,12 @@ impl AgentConfigProblem {
     pub fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
         self
+    }
+
+    /// Returns `true` if this warning no longer applies once a join token has provided keys.
+    #[must_use]
+    pub fn is_resolved_by_joining(&self) -> bool {
+        self.message.starts_with(NO_KEY_MATERIAL)
     }
 
     /// Returns the file and line, such as `agent.hcl:3`.

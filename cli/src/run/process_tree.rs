@@ -133,7 +133,7 @@ mod tests {
             .map(|(name, pid)| process(name, pid, pid - 1));
         let tree = ProcessTree(processes.collect());
         let found = tree
-            .recipients(Pid::INIT, signal)
+            .recipients(Pid::from_raw(1).unwrap(), signal)
             .into_iter()
             .map(|process| process.pid.as_raw_nonzero().get());
         assert_eq!(Vec::from_iter(found), expected, "{chain}");

@@ -8,7 +8,7 @@ use std::io::{ErrorKind, IsTerminal};
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
-use weft_base::platform::{self, Pid, Signal};
+use weft_base::platform::{self, Pid, ShellSyntax, Signal};
 
 use super::process_tree::{ProcessTree, ignores};
 use super::upstream::LocalUpstream;
@@ -73,6 +73,9 @@ impl<'a> RunningProgram<'a> {
         command.envs(upstreams.iter().flat_map(LocalUpstream::variables));
         let main = platform::spawn_supervised(&mut command).map_err(|why| {
             let hint = match why.kind() {
+                _ if platform::SHELL_SYNTAX == ShellSyntax::PowerShell => {
+                    "check the path of the program, and pass its arguments as separate words"
+                }
                 ErrorKind::NotFound if name.contains(' ') => {
                     "pass the program and its arguments as separate words, or use sh -c"
                 }

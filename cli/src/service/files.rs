@@ -7,7 +7,7 @@ use weft_config::RuntimeConfig;
 
 use crate::failure::{CliExit, CliFailure};
 
-const TOKEN_FILE: &str = "join-token";
+pub(super) const TOKEN_FILE: &str = "join-token";
 pub(super) const SEALING_KEY_FILE: &str = "sealing.key";
 
 /// A private file in the configuration directory.

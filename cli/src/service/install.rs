@@ -1,6 +1,6 @@
 //! `weft service install`. The command changes the machine only after all checks have passed, and can be repeated.
 
-use std::ffi::OsString;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::time::Duration;
@@ -8,13 +8,13 @@ use std::time::Duration;
 use serde_json::json;
 use weft_base::durable_file;
 use weft_base::platform::{ServiceDirectories, ServiceSpec, SystemServiceState, service_control};
-use weft_config::{ConfigSources, RuntimeConfig};
+use weft_config::RuntimeConfig;
 use weft_identity::enrolment::JoinToken;
 use weft_proto::clock::{Clock as _, SystemClock};
 
 use super::files::{self, ServiceFile};
-use super::{SERVICE_NAME, failed, state, stop};
-use crate::agent_config::load_agent_config;
+use super::settings::ServiceSettings;
+use super::{SERVICE_NAME, failed, saved_settings, state, stop};
 use crate::failure::{CliExit, CliFailure, CliResult};
 use crate::output::{self, FormatArgs, note};
 use crate::setup::readiness::{self, SetupOutcome};
@@ -26,7 +26,8 @@ use crate::setup::{JoinTokenInput, require_free_ports};
 /// The service starts with Windows, and restarts after a failure. Its configuration, data and logs are in %ProgramData%\weft, which
 /// only the service and administrators can access. The command requires an administrator.
 ///
-/// You can repeat the command: it updates the service and restarts it.
+/// You can repeat the command: it updates the service and restarts it. The account and the further configuration remain as they
+/// were, unless you pass them again.
 #[derive(clap::Args)]
 #[command(
     after_help = "Examples:\n  weft service install -join-token-file web-1.token\n  weft service install -account LocalSystem -config-dir C:\\consul\\config"
@@ -41,9 +42,9 @@ pub(super) struct ServiceInstallArgs {
     /// Further configuration directory for the agent; may be repeated
     #[arg(long, value_name = "DIR")]
     config_dir: Vec<PathBuf>,
-    /// Account without a password that the service runs as, such as LocalSystem
-    #[arg(long, value_name = "NAME", default_value = r"NT SERVICE\weft")]
-    account: String,
+    /// Account without a password that the service runs as, such as LocalSystem. The default is NT SERVICE\weft
+    #[arg(long, value_name = "NAME")]
+    account: Option<String>,
     /// Maximum time to wait until the agent is ready
     #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = weft_proto::duration::parse)]
     timeout: Duration,
@@ -53,13 +54,14 @@ pub(super) struct ServiceInstallArgs {
 
 pub(super) fn run(args: &ServiceInstallArgs, directories: &ServiceDirectories) -> CliResult {
     service_control::check_directories(directories).map_err(failed("install the service"))?;
-    let sources = config_sources(args, directories)?;
-    let config = load_config(&sources, directories)?;
+    let given = given_settings(args).map_err(failed("resolve a path"))?;
+    let settings = given.or(saved_settings(directories)?);
+    let config = settings.load_config(directories)?;
     let new_files = new_files(args, &config, directories)?;
     let spec = ServiceSpec {
         program: installed_program()?,
-        arguments: agent_arguments(&sources),
-        account: args.account.clone(),
+        arguments: settings.agent_arguments(directories),
+        account: settings.account().to_owned(),
     };
     if matches!(state()?, None | Some(SystemServiceState::Stopped)) {
         require_free_ports(&config)?;
@@ -73,6 +75,9 @@ pub(super) fn run(args: &ServiceInstallArgs, directories: &ServiceDirectories) -
     for warning in service_control::install(&spec).map_err(failed("install the service"))? {
         note!("warning: {warning}");
     }
+    settings
+        .write(directories)
+        .map_err(failed("save the flags"))?;
     stop()?;
     let _ = std::fs::remove_file(&directories.failure_file);
     service_control::start().map_err(failed("start the service"))?;
@@ -84,49 +89,13 @@ pub(super) fn run(args: &ServiceInstallArgs, directories: &ServiceDirectories) -
     }))
 }
 
-/// A configuration flag of the agent, and its absolute path.
-type ConfigSource = (&'static str, PathBuf);
-
-/// Lists the service's own directory last, so that its files override an existing configuration of Consul.
-fn config_sources(
-    args: &ServiceInstallArgs,
-    directories: &ServiceDirectories,
-) -> Result<Vec<ConfigSource>, CliFailure> {
-    let files = args.config_file.iter().map(|path| ("-config-file", path));
-    let others = args.config_dir.iter().map(|path| ("-config-dir", path));
-    let mut sources = Vec::new();
-    for (flag, path) in files.chain(others) {
-        // The service's working directory is System32.
-        let path = std::path::absolute(path).map_err(failed("resolve a path"))?;
-        if path != directories.config {
-            sources.push((flag, path));
-        }
-    }
-    sources.push(("-config-dir", directories.config.clone()));
-    Ok(sources)
-}
-
-fn agent_arguments(sources: &[ConfigSource]) -> Vec<OsString> {
-    let flags = sources
-        .iter()
-        .flat_map(|(flag, path)| [flag.into(), path.into()]);
-    ["agent".into()].into_iter().chain(flags).collect()
-}
-
-fn load_config(
-    sources: &[ConfigSource],
-    directories: &ServiceDirectories,
-) -> Result<RuntimeConfig, CliFailure> {
-    let paths = sources.iter().map(|(_, path)| path.clone());
-    let sources = ConfigSources {
-        paths: Vec::from_iter(paths.filter(|path| *path != directories.config || path.exists())),
-        ..ConfigSources::default()
-    };
-    load_agent_config(&sources).map_err(|problems| {
-        CliFailure::new(CliExit::Config, problems.to_string()).hint(format!(
-            "correct or add the settings in a file in {}, and repeat the command",
-            directories.config.display()
-        ))
+fn given_settings(args: &ServiceInstallArgs) -> io::Result<ServiceSettings> {
+    let absolute =
+        |paths: &[PathBuf]| -> io::Result<_> { paths.iter().map(std::path::absolute).collect() };
+    Ok(ServiceSettings {
+        config_files: absolute(&args.config_file)?,
+        config_dirs: absolute(&args.config_dir)?,
+        account: args.account.clone(),
     })
 }
 
@@ -136,7 +105,7 @@ fn new_files(
     directories: &ServiceDirectories,
 ) -> Result<Vec<ServiceFile>, CliFailure> {
     let data_dir = config.data_dir.as_ref().unwrap_or(&directories.data);
-    let has_joined = data_dir.join("identity").exists();
+    let has_joined = data_dir.join("identity").join("enrolled.json").exists();
     let Some(file) = &args.join_token_file else {
         let enrolment = &config.enrolment;
         let has_token = enrolment.token.is_some() || enrolment.token_file.is_some();
@@ -149,8 +118,9 @@ fn new_files(
         return Ok(Vec::new());
     };
     let input = JoinTokenInput::read(file)?;
-    // An expired token is acceptable on a machine that has already joined, so that the command can be repeated.
-    if !has_joined {
+    // The token that this machine has joined with may have expired since, and the command can still be repeated.
+    let installed = weft_config::read_value(&directories.config.join(files::TOKEN_FILE));
+    if !(has_joined && installed.is_ok_and(|installed| installed == input.text)) {
         JoinToken::parse(&input.text, SystemClock::new().wall())
             .map_err(|error| CliFailure::new(CliExit::Config, error.to_string()))?;
     }

@@ -2,6 +2,7 @@
 
 mod files;
 mod install;
+mod settings;
 
 use std::io::{self, ErrorKind};
 use std::time::Duration;
@@ -15,6 +16,7 @@ use weft_proto::clock::{Clock as _, SystemClock};
 use crate::failure::{CliExit, CliFailure, CliResult, require_feature};
 use crate::output::{self, FormatArgs};
 use crate::progress::TimedProgress;
+use settings::ServiceSettings;
 
 const SERVICE_NAME: &str = "weft";
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -24,7 +26,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(90);
 /// Run weft on this machine as a Windows service
 #[derive(clap::Args)]
 #[command(
-    after_help = "Examples:\n  weft service install -join-token-file web-1.token\n  weft service uninstall"
+    after_help = "To show, stop or restart the service, use Get-Service, Stop-Service and Restart-Service.\n\n\
+                  Examples:\n  weft service install -join-token-file web-1.token\n  weft service uninstall"
 )]
 pub struct WindowsServiceArgs {
     #[command(subcommand)]
@@ -34,7 +37,7 @@ pub struct WindowsServiceArgs {
 #[derive(clap::Subcommand)]
 enum WindowsServiceCommand {
     Install(install::ServiceInstallArgs),
-    /// Ask the service to reload its configuration, without an ACL token
+    /// Validate the configuration, and ask the service to reload it, without an ACL token
     ///
     /// The agent logs the result. `weft reload` also prints the result, but needs a token with agent:write.
     #[command(after_help = "Examples:\n  weft service reload")]
@@ -61,6 +64,7 @@ fn reload(format: &FormatArgs, directories: &ServiceDirectories) -> CliResult {
         let failure = CliFailure::new(CliExit::Negative, "the service weft is not running");
         return Err(failure.hint("start it with `weft service install`"));
     }
+    saved_settings(directories)?.load_config(directories)?;
     service_control::request_reload().map_err(failed("reload the service"))?;
     let text = format!(
         "Asked the service to reload. The agent logs the result, by default to {}.",
@@ -77,12 +81,17 @@ fn uninstall(format: &FormatArgs, directories: &ServiceDirectories) -> CliResult
     }
     stop()?;
     service_control::uninstall().map_err(failed("remove the service"))?;
+    ServiceSettings::remove(directories).map_err(failed("remove the saved flags"))?;
     let text = format!(
         "Removed the service weft. Its files remain in {}.",
         directories.root.display()
     );
     let result = json!({"service": SERVICE_NAME, "done": "uninstalled", "kept": directories.root});
     output::print_result(format.output, text, result)
+}
+
+fn saved_settings(directories: &ServiceDirectories) -> Result<ServiceSettings, CliFailure> {
+    ServiceSettings::read(directories).map_err(failed("read the saved flags in service.json"))
 }
 
 fn state() -> Result<Option<SystemServiceState>, CliFailure> {

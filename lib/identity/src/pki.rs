@@ -218,7 +218,7 @@ pub fn create_ca(request: &CaRequest, now: UnixMillis) -> Result<PemKeyPair, Pki
     params.name_constraints = constraints(request)?;
     let certificate = params.self_signed(&key).map_err(PkiError::Crypto)?;
     Ok(PemKeyPair {
-        certificate: certificate.pem(),
+        certificate: portable_pem(&certificate),
         key: Secret::new(key.serialize_pem()),
     })
 }
@@ -286,7 +286,7 @@ pub fn create_cert(
     params.use_authority_key_identifier_extension = true;
     let certificate = params.signed_by(&key, &issuer).map_err(PkiError::Crypto)?;
     Ok(PemKeyPair {
-        certificate: certificate.pem(),
+        certificate: portable_pem(&certificate),
         key: Secret::new(key.serialize_pem()),
     })
 }
@@ -519,6 +519,11 @@ pub(crate) fn check_name(name: &str) -> Result<(), PkiError> {
             name: name.to_owned(),
         })
     }
+}
+
+/// rcgen ends lines with CRLF on Windows. The files are often copied to Linux machines.
+fn portable_pem(certificate: &rcgen::Certificate) -> String {
+    certificate.pem().replace('\r', "")
 }
 
 #[cfg(test)]

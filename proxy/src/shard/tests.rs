@@ -33,6 +33,16 @@ const DENY_WEB: &str = r#"[{"Name":"web","Action":"deny"}]"#;
 
 /// Returns an address with no listener. The port stays reserved until the test process exits.
 pub(super) async fn unused_address() -> SocketAddr {
+    if !weft_base::platform::CAN_SHARE_PORTS {
+        use std::sync::atomic::{AtomicU16, Ordering};
+        // A reserved port could not be bound again. The kernel assigns no port below 32768, so count down from there instead.
+        static NEXT_PORT: AtomicU16 = AtomicU16::new(32_767);
+        let next = || SocketAddr::from(([127, 0, 0, 1], NEXT_PORT.fetch_sub(1, Ordering::Relaxed)));
+        let mut addresses = std::iter::repeat_with(next);
+        return addresses
+            .find(|address| weft_base::platform::bind_tcp(*address).is_ok())
+            .unwrap();
+    }
     // Raise the open file limit, because the reserved ports of all tests exceed the usual soft limit of 1,024.
     weft_base::platform::raise_open_file_limit();
 

@@ -93,12 +93,17 @@ class ServiceScenario(WindowsScenario):
         token = self.api.put("/operator/join-token", {"Node": "win-1", "Services": services})["Token"]
         self.windows.write(r"C:\win 1.token", f"{token}\n")
         command = ["service", "install", "-join-token-file", r"C:\win 1.token"]
-        self.expect("install waits for the cluster", self.windows.weft(*command), 0, "the cluster has a leader")
+        self.windows.write(r"C:\more settings\meta.hcl", 'node_meta { rack = "r7" }\n')
+        result = self.windows.weft(*command, "-config-dir", "C:\\more settings\\")
+        self.expect("install waits for the cluster", result, 0, "the cluster has a leader")
         self.expect("install can be repeated", self.windows.weft(*command, "-o", "json"), 0, '"state": "ready"')
+        self.now("a repeated install keeps the flags", self.local_api.get("/agent/self")["Meta"], "r7")
+        self.report.check("validate has no warning", self.windows.weft("validate", rf"{ROOT}\config")[1].count("WFT"), 0)
         self.soon("the machine is a member", self.member_status, "alive")
         key = self.windows.run("reg", "query", r"HKLM\SYSTEM\CurrentControlSet\Services\weft")[1].split()
         self.report.check("the service starts automatically", key[key.index("Start") + 2], "0x2")
         self.now("the service logs to a file", self.windows.read(rf"{ROOT}\logs\weft.log"), "the agent is up")
+        self.report.check("the agent finds its data private", "by others" in self.windows.read(rf"{ROOT}\logs\weft.log"), False)
         # Wine stores an ACL as a mode, with permissions for others only if the ACL allows everyone.
         secrets = [ROOT, rf"{ROOT}\data", rf"{ROOT}\config\join-token", rf"{ROOT}\config\sealing.key"]
         secrets = [*map(self.windows.path, secrets), *self.windows.path(rf"{ROOT}\data\identity").glob("*key*")]
@@ -110,6 +115,8 @@ class ServiceScenario(WindowsScenario):
         return {1: "alive", 3: "left", 4: "failed"}.get(statuses.get("win-1"))
 
     def register_services(self):
+        self.windows.write(rf"{ROOT}\config\services.json", "{")
+        self.expect("reload reports a bad file", self.windows.weft("service", "reload"), 78, "services.json")
         services = services_of("windows", "linux", "127.0.0.1")
         self.windows.write(rf"{ROOT}\config\services.json", json.dumps({"services": services}, indent=2))
         self.expect("reload needs no token", self.windows.weft("service", "reload"), 0, "reload")

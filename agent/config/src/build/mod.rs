@@ -17,6 +17,7 @@ mod platform_limits;
 mod tuning;
 mod values;
 mod wan;
+mod windows_paths;
 
 use std::path::PathBuf;
 
@@ -100,6 +101,7 @@ pub(super) fn build(
     let in_process = raw.proxy.as_ref().and_then(|proxy| proxy.in_process);
     let mut config = assemble(&mut values, raw);
     values.apply_platform_limits(&mut config, in_process);
+    values.check_windows_paths("", &given);
     config.written_settings = super::runtime::WrittenSettings(given);
     let (warnings, errors): (Vec<_>, Vec<_>) = values
         .problems

@@ -1,5 +1,6 @@
 //! The addresses and ports that the agent listens on and advertises.
 
+use crate::problem::NO_KEY_MATERIAL;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
@@ -223,11 +224,11 @@ impl ConfigBuilder<'_> {
                 return Ipv4Addr::UNSPECIFIED.into();
             }
             (_, true) => (
-                "bind_addr is not set and there is no key material: RPC and gossip listen on 127.0.0.1 only, so other agents cannot reach advertise_addr",
+                format!("{NO_KEY_MATERIAL}, so other agents cannot reach advertise_addr"),
                 "create keys with: weft init; or set allow_unencrypted = true",
             ),
             (_, false) => (
-                "bind_addr is not set and there is no key material: RPC and gossip listen on 127.0.0.1 only",
+                NO_KEY_MATERIAL.to_owned(),
                 "create keys with: weft init; or set bind_addr",
             ),
         };

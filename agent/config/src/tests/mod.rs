@@ -63,7 +63,7 @@ fn load_files_on(
     };
     (
         load(&request, machine),
-        format!("{}/", directory.path().display()),
+        directory.path().join("").display().to_string(),
     )
 }
 

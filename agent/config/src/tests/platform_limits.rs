@@ -111,3 +111,15 @@ fn service_defaults_apply_only_to_unset_paths() {
     assert_eq!(config.log.file, Some("own.log".into()));
     assert_eq!(config.log.rotate_max_files, None);
 }
+
+#[test]
+fn unescaped_backslashes_in_path_are_rejected() {
+    ok(r#"log_file = "C:\\temp\\new.log" pid_file = "C:/temp/new.pid""#);
+    for text in [
+        r#"log_file = "C:\temp\new.log""#,
+        r#"tls { defaults { ca_file = "D:\tls" } }"#,
+    ] {
+        let shown = load_without_features(text).expect_err(text).to_string();
+        assert!(shown.contains("a backslash starts an escape"), "{shown}");
+    }
+}

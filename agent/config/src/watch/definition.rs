@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use serde_json::Value;
+use weft_base::platform::DEFAULT_SHELL;
 
 use super::plan::{WatchParameters, WatchPlan};
 use crate::definition::{
@@ -116,7 +117,7 @@ fn script(line: &str, args: Vec<String>) -> Result<WatchHandler, DefinitionError
         ("", args) if args.is_empty() => Err(invalid("a watch needs args, the command it runs")),
         ("", args) => Ok(WatchHandler::Script(args)),
         (line, args) if args.is_empty() => {
-            let [shell, option] = weft_base::platform::DEFAULT_SHELL;
+            let [shell, option] = DEFAULT_SHELL;
             Ok(WatchHandler::Script(
                 [shell, option, line].map(str::to_owned).to_vec(),
             ))
@@ -186,7 +187,11 @@ mod tests {
         let line = WatchDefinition::parse(&json!({"type": "nodes", "handler": "x | y"})).unwrap();
         assert_eq!(
             line.handler,
-            WatchHandler::Script(["/bin/sh", "-c", "x | y"].map(str::to_owned).to_vec())
+            WatchHandler::Script(
+                [DEFAULT_SHELL[0], DEFAULT_SHELL[1], "x | y"]
+                    .map(str::to_owned)
+                    .to_vec()
+            )
         );
 
         let http = WatchDefinition::parse(&json!({

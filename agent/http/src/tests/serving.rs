@@ -1,7 +1,8 @@
 //! Connections: keep-alive, unix sockets, limits.
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::TcpStream;
+use weft_base::platform::async_unix::UnixStream;
 
 use super::world::{World, exchange};
 use crate::ListenAddress;

@@ -106,7 +106,9 @@ fn set_tcp_options(listener: &SockRef<'_>) -> std::io::Result<()> {
     platform::set_keepalive(listener, probes)
 }
 
+// Only Unix lets a program read the keep-alive times back.
 #[cfg(test)]
+#[cfg(unix)]
 mod tests {
     use super::*;
 

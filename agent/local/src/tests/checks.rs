@@ -327,12 +327,14 @@ async fn check_runs_soon_after_target_changes() {
     );
 }
 
+#[cfg(target_os = "linux")]
 #[test]
 #[ignore = "needs network namespaces"]
 fn http_check_does_not_follow_redirects_to_metadata_services() {
     weft_harness::machines::with_only_loopback(follow_redirects_to_metadata_services);
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::main(flavor = "current_thread")]
 async fn follow_redirects_to_metadata_services() {
     let cases = [

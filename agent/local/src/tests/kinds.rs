@@ -469,12 +469,14 @@ async fn response_followed_by_immediate_close_is_accepted() {
     assert_eq!(seen.0, CheckStatus::Passing, "{}", seen.1);
 }
 
+#[cfg(target_os = "linux")]
 #[test]
 #[ignore = "needs network namespaces"]
 fn link_local_targets_are_rejected_unless_enabled() {
     weft_harness::machines::with_only_loopback(check_link_local_targets);
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::main(flavor = "current_thread")]
 async fn check_link_local_targets() {
     let kinds = ["HTTP", "TCP", "UDP", "GRPC", "H2PING"];

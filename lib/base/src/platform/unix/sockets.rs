@@ -15,6 +15,9 @@ use tokio::io::unix::AsyncFd;
 use super::{is_socket, set_mode};
 use crate::platform::{KeepaliveProbes, accept_nonblocking};
 
+/// Whether [`share_port`] has an effect.
+pub const CAN_SHARE_PORTS: bool = true;
+
 /// Tokio's Unix sockets.
 pub mod async_unix {
     pub use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};

@@ -13,9 +13,18 @@ const PROGRAM_EXTENSIONS: [&str; 4] = ["com", "exe", "bat", "cmd"];
 
 pub const DEFAULT_SHELL: [&str; 2] = ["cmd", "/C"];
 
-/// Finds `npm.cmd` for `npm`, as a shell does. The standard library only tries `.exe`.
+/// Finds `npm.cmd` for `npm`, as a shell does, and runs a `.ps1` file with PowerShell. The standard library only tries
+/// `.exe`.
 #[must_use]
 pub fn program_command(program: &str, arguments: &[String]) -> Command {
+    let extension = Path::new(program).extension();
+    if extension.is_some_and(|extension| extension.eq_ignore_ascii_case("ps1")) {
+        let mut command = Command::new("powershell.exe");
+        command
+            .args(["-NoProfile", "-File", program])
+            .args(arguments);
+        return command;
+    }
     let search_path = std::env::var_os("PATH").unwrap_or_default();
     let found = find_program(Path::new(program), &search_path);
     // cmd, which runs batch files, reads a slash as the start of an option.

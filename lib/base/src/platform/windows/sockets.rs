@@ -18,6 +18,7 @@ use super::{Pid, check, size_u32};
 use crate::platform::{KeepaliveProbes, TcpListenerInfo};
 
 pub const BALANCES_SHARED_PORTS: bool = false;
+pub const CAN_SHARE_PORTS: bool = false;
 /// `SOMAXCONN`, which lets Windows choose the length of the accept queue.
 const DEFAULT_BACKLOG: i32 = i32::MAX;
 

@@ -1,5 +1,5 @@
 use std::io::{ErrorKind, Read as _, Write as _};
-use std::net::{SocketAddr, TcpStream};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
 use std::os::windows::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::process::Stdio;
@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use socket2::{Domain, Socket, Type};
 use tokio::io::{AsyncReadExt as _, Interest};
+use tokio::net::UdpSocket;
 use windows_sys::Win32::Storage::FileSystem::FILE_SHARE_READ;
 
 use super::security::SecurityDescriptor;
@@ -14,8 +15,8 @@ use super::*;
 use crate::durable_file;
 use crate::platform::{FileIdentity, link_flags, listen_udp};
 
-const ANY_PORT: SocketAddr =
-    SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 0);
+const ANY_PORT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
+const SECOND_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
 
 /// Returns a directory that everyone can write to, as most directories below `C:\` are.
 fn shared_directory() -> tempfile::TempDir {
@@ -195,20 +196,32 @@ fn udp_socket_survives_icmp_error() {
     assert_eq!(&received, b"next");
 }
 
-#[tokio::test]
-async fn wildcard_socket_responds_from_queried_address() {
+/// Sends a query to a second address of a wildcard socket. Returns the server, the client and the query's destination.
+async fn query_wildcard_socket() -> (UdpSocket, UdpSocket, PacketDestination) {
     let server = listen_udp(([0, 0, 0, 0], 0).into()).unwrap();
     enable_packet_destinations(&server).unwrap();
-    let queried = SocketAddr::from(([127, 0, 0, 2], server.local_addr().unwrap().port()));
+    let queried = (SECOND_ADDRESS, server.local_addr().unwrap().port());
     let client = listen_udp(ANY_PORT).unwrap();
     client.send_to(b"query", queried).await.unwrap();
     let mut packet = [0; 16];
     let receive = || receive_with_destination(&server, &mut packet);
     let (length, sender, local) = server.async_io(Interest::READABLE, receive).await.unwrap();
     assert_eq!((length, sender), (5, client.local_addr().unwrap()));
-    assert_eq!(local.unwrap().ip, queried.ip());
-    send_from(&server, b"reply", sender, local.unwrap()).unwrap();
-    assert_eq!(client.recv_from(&mut packet).await.unwrap(), (5, queried));
+    (server, client, local.unwrap())
+}
+
+#[tokio::test]
+async fn wildcard_socket_reports_queried_address() {
+    let (_, _, destination) = query_wildcard_socket().await;
+    assert_eq!(destination.ip, SECOND_ADDRESS);
+}
+
+#[tokio::test]
+async fn wildcard_socket_responds_from_queried_address() {
+    let (server, client, destination) = query_wildcard_socket().await;
+    send_from(&server, b"reply", client.local_addr().unwrap(), destination).unwrap();
+    let (length, sender) = client.recv_from(&mut [0; 16]).await.unwrap();
+    assert_eq!((length, sender.ip()), (5, SECOND_ADDRESS.into()));
 }
 
 #[tokio::test]
@@ -251,6 +264,17 @@ fn batch_file_runs_from_path_with_spaces() {
     );
     let found = commands::find_program("check".as_ref(), dir.path().as_os_str());
     assert_eq!(found, Some(script));
+}
+
+#[test]
+fn powershell_script_runs_with_powershell() {
+    let command = program_command(r"C:\a b\disk.PS1", &["-Free".to_owned()]);
+    assert_eq!(command.get_program(), "powershell.exe");
+    let arguments = Vec::from_iter(command.get_args());
+    assert_eq!(
+        arguments,
+        ["-NoProfile", "-File", r"C:\a b\disk.PS1", "-Free"]
+    );
 }
 
 #[tokio::test]
