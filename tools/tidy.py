@@ -308,8 +308,8 @@ def figures_of(files: list[tuple[str, str]]) -> dict[str, Figures]:
         for comment in comments(code):
             figures.words += len(re.findall(r"[A-Za-z']+", comment.text))
             figures.voices += len(VOICES.findall(comment.text))
-        # The portable implementations have the same names as Linux's, and a build has only one of the two.
-        if not path.startswith("lib/base/src/platform/portable"):
+        # The other platforms' implementations have the same names as Linux's, and a build has only one of them.
+        if not path.startswith(("lib/base/src/platform/portable", "lib/base/src/platform/windows")):
             figures.types += [(name, path) for name in TYPE.findall(code)]
     return by_crate
 

@@ -77,7 +77,7 @@ jobs:
         run: tests\windows.ps1 (Get-Item out\weft-*-windows-amd64.zip).FullName
       - run: rustup toolchain install
       - name: Run the tests of the platform layer
-        run: cargo test --locked --package weft-base platform::
+        run: cargo test --locked --package weft-base platform
 
   macos:
     # Linking needs Apple's SDK. This runner is arm64.

@@ -77,7 +77,8 @@ impl AutocompleteAction {
         if SHELL_SYNTAX == ShellSyntax::PowerShell {
             let failure = CliFailure::usage("PowerShell has no directory for completions");
             return Err(failure.hint(
-                "add this line to $PROFILE: weft completion powershell | Out-String | Invoke-Expression",
+                "add this line to $PROFILE: weft completion powershell | Out-String | \
+                 Invoke-Expression",
             ));
         }
         let homes = UserDirectories::of(&|name| std::env::var_os(name).map(PathBuf::from))?;

@@ -7,13 +7,15 @@ use std::time::Duration;
 
 use serde_json::json;
 use weft_base::durable_file;
-use weft_base::platform::{ServiceDirectories, ServiceSpec, SystemServiceState, service_control};
+use weft_base::platform::{
+    ServiceDirectories, SystemServiceState, WindowsServiceSpec, service_control,
+};
 use weft_config::RuntimeConfig;
 use weft_identity::enrolment::JoinToken;
 use weft_proto::clock::{Clock as _, SystemClock};
 
 use super::files::{self, ServiceFile};
-use super::settings::ServiceSettings;
+use super::settings::InstallSettings;
 use super::{SERVICE_NAME, failed, saved_settings, state, stop};
 use crate::failure::{CliExit, CliFailure, CliResult};
 use crate::output::{self, FormatArgs, note};
@@ -58,7 +60,7 @@ pub(super) fn run(args: &ServiceInstallArgs, directories: &ServiceDirectories) -
     let settings = given.or(saved_settings(directories)?);
     let config = settings.load_config(directories)?;
     let new_files = new_files(args, &config, directories)?;
-    let spec = ServiceSpec {
+    let spec = WindowsServiceSpec {
         program: installed_program()?,
         arguments: settings.agent_arguments(directories),
         account: settings.account().to_owned(),
@@ -89,10 +91,10 @@ pub(super) fn run(args: &ServiceInstallArgs, directories: &ServiceDirectories) -
     }))
 }
 
-fn given_settings(args: &ServiceInstallArgs) -> io::Result<ServiceSettings> {
+fn given_settings(args: &ServiceInstallArgs) -> io::Result<InstallSettings> {
     let absolute =
         |paths: &[PathBuf]| -> io::Result<_> { paths.iter().map(std::path::absolute).collect() };
-    Ok(ServiceSettings {
+    Ok(InstallSettings {
         config_files: absolute(&args.config_file)?,
         config_dirs: absolute(&args.config_dir)?,
         account: args.account.clone(),
@@ -165,7 +167,7 @@ fn unit_status() -> Result<UnitStatus, String> {
 
 fn report(
     args: &ServiceInstallArgs,
-    spec: &ServiceSpec,
+    spec: &WindowsServiceSpec,
     outcome: &SetupOutcome,
     directories: &ServiceDirectories,
 ) -> CliResult {

@@ -16,7 +16,7 @@ use weft_proto::clock::{Clock as _, SystemClock};
 use crate::failure::{CliExit, CliFailure, CliResult, require_feature};
 use crate::output::{self, FormatArgs};
 use crate::progress::TimedProgress;
-use settings::ServiceSettings;
+use settings::InstallSettings;
 
 const SERVICE_NAME: &str = "weft";
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -81,7 +81,7 @@ fn uninstall(format: &FormatArgs, directories: &ServiceDirectories) -> CliResult
     }
     stop()?;
     service_control::uninstall().map_err(failed("remove the service"))?;
-    ServiceSettings::remove(directories).map_err(failed("remove the saved flags"))?;
+    InstallSettings::remove(directories).map_err(failed("remove the saved flags"))?;
     let text = format!(
         "Removed the service weft. Its files remain in {}.",
         directories.root.display()
@@ -90,8 +90,8 @@ fn uninstall(format: &FormatArgs, directories: &ServiceDirectories) -> CliResult
     output::print_result(format.output, text, result)
 }
 
-fn saved_settings(directories: &ServiceDirectories) -> Result<ServiceSettings, CliFailure> {
-    ServiceSettings::read(directories).map_err(failed("read the saved flags in service.json"))
+fn saved_settings(directories: &ServiceDirectories) -> Result<InstallSettings, CliFailure> {
+    InstallSettings::read(directories).map_err(failed("read the saved flags in service.json"))
 }
 
 fn state() -> Result<Option<SystemServiceState>, CliFailure> {

@@ -17,13 +17,13 @@ const DEFAULT_ACCOUNT: &str = r"NT SERVICE\weft";
 /// All paths are absolute, because the service's working directory is System32.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct ServiceSettings {
+pub(super) struct InstallSettings {
     pub(super) config_files: Vec<PathBuf>,
     pub(super) config_dirs: Vec<PathBuf>,
     pub(super) account: Option<String>,
 }
 
-impl ServiceSettings {
+impl InstallSettings {
     pub(super) fn read(directories: &ServiceDirectories) -> io::Result<Self> {
         match std::fs::read(file(directories)) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(Self::default()),
@@ -101,8 +101,8 @@ fn file(directories: &ServiceDirectories) -> PathBuf {
 mod tests {
     use super::*;
 
-    fn settings(directory: Option<&str>, account: Option<&str>) -> ServiceSettings {
-        ServiceSettings {
+    fn settings(directory: Option<&str>, account: Option<&str>) -> InstallSettings {
+        InstallSettings {
             config_files: Vec::new(),
             config_dirs: Vec::from_iter(directory.map(PathBuf::from)),
             account: account.map(str::to_owned),

@@ -69,7 +69,12 @@ class CommandScenario(WindowsScenario):
         weft("snapshot", "restore", snapshot)
         self.expect("restores the snapshot", weft("kv", "get", "a"), 0, "before")
         self.expect("runs a command with a lock", weft("lock", "job", "echo one&& echo two"), 0, "one\ntwo")
-        self.expect("writes a debug bundle", weft("debug", rf"-output={SCRIPTS}\bundle", "-duration=5s", "-interval=5s"), 0, "bundle")
+        self.expect(
+            "writes a debug bundle",
+            weft("debug", rf"-output={SCRIPTS}\bundle", "-duration=5s", "-interval=5s"),
+            0,
+            "bundle",
+        )
 
     def run_checks(self):
         self.windows.write(rf"{SCRIPTS}\check.cmd", "@echo disk %~1\n@exit /b %2\n", "ascii")
@@ -77,9 +82,12 @@ class CommandScenario(WindowsScenario):
             "batch file": ({"Args": [rf"{SCRIPTS}\check.cmd", "is fine", "0"]}, "passing disk is fine"),
             "cmd": ({"Args": ["cmd", "/c", rf'"{SCRIPTS}\check.cmd" "is full" 1']}, "warning disk is full"),
             "slashes": ({"Args": ["C:/Program Files/My App/check", "failed", "2"]}, "critical disk failed"),
-            "timeout": ({"Args": ["cmd", "/c", DEMO, "hello", "127.0.0.1:9100", "x"], "Timeout": "5s"}, "critical Timed out"),
+            "timeout": (
+                {"Args": ["cmd", "/c", DEMO, "hello", "127.0.0.1:9100", "x"], "Timeout": "5s"},
+                "critical Timed out",
+            ),
             "running service": ({"OSService": "PlugPlay"}, 'passing Service "PlugPlay" is healthy'),
-            "stopped service": ({"OSService": "Spooler"}, "critical Service \"Spooler\" is not running: Stopped"),
+            "stopped service": ({"OSService": "Spooler"}, 'critical Service "Spooler" is not running: Stopped'),
             "missing service": ({"OSService": "MSSQL$SQL EXPRESS"}, "is not installed"),
             "http": ({"HTTP": "http://localhost:8500/v1/status/leader"}, "passing"),
             "tcp": ({"TCP": "127.0.0.1:8500"}, "passing"),

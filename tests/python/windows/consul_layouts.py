@@ -73,7 +73,9 @@ def ansible(common, token, address):
     }
     names = ["config/config.json", "config.d/service_orders.json", "config.d/50custom.json"]
     files = dict(zip([f"{root}/{name}" for name in names], [config, *definitions(token)], strict=True))
-    arguments = r"-config-file=C:\ProgramData\consul\config\config.json -config-dir=C:\ProgramData\consul\config.d" + "\\"
+    arguments = (
+        r"-config-file=C:\ProgramData\consul\config\config.json -config-dir=C:\ProgramData\consul\config.d" + "\\"
+    )
     return Layout(r"C:\ProgramData\consul\bin\consul.exe", arguments, tls_files, config["data_dir"], files)
 
 
@@ -81,8 +83,17 @@ def puppet(common, token, _address):
     """The data directory also contains the program and its configuration."""
     root = r"C:\ProgramData\consul"
     ca, certificate, key = tls_files = [rf"{root}\ssl\{name}.pem" for name in ("ca", "client", "client-key")]
-    defaults = {"ca_file": ca, "cert_file": certificate, "key_file": key, "verify_incoming": True, "verify_outgoing": True}
-    config = common | {"data_dir": root, "tls": {"defaults": defaults, "internal_rpc": {"verify_server_hostname": True}}}
+    defaults = {
+        "ca_file": ca,
+        "cert_file": certificate,
+        "key_file": key,
+        "verify_incoming": True,
+        "verify_outgoing": True,
+    }
+    config = common | {
+        "data_dir": root,
+        "tls": {"defaults": defaults, "internal_rpc": {"verify_server_hostname": True}},
+    }
     names = ["config.json", "service_orders.json", "check_disk.json"]
     files = dict(zip([rf"{root}\config\{name}" for name in names], [config, *definitions(token)], strict=True))
     return Layout(rf"{root}\consul.exe", rf"-config-dir={root}\config", tls_files, root, files)
@@ -119,7 +130,10 @@ class ConsulScenario(WindowsScenario):
             subprocess.run([self.folder / "weft", "tls", *command], cwd=self.folder, check=True, capture_output=True)
         self.token = "1b7e0c52-6a41-4d0e-9a53-000000000001"
         self.shared = {"encrypt": self.cluster.weft("keygen").strip(), "datacenter": "dc1"}
-        files = [self.folder / f"{name}.pem" for name in ("consul-agent-ca", "dc1-server-consul-0", "dc1-server-consul-0-key")]
+        files = [
+            self.folder / f"{name}.pem"
+            for name in ("consul-agent-ca", "dc1-server-consul-0", "dc1-server-consul-0-key")
+        ]
         self.cluster.settings |= self.shared | {
             **dict(zip(["ca_file", "cert_file", "key_file"], map(str, files), strict=True)),
             "verify_incoming": True,
@@ -163,7 +177,9 @@ class ConsulScenario(WindowsScenario):
         else:
             windows.run("sc", "stop", name)
         self.report.soon(f"{name}: stopping leaves the cluster", lambda: self.services_of(name), [])
-        until(lambda: Api("127.0.0.1").try_get("/status/leader") is None and "RUNNING" not in windows.service_status(name))
+        until(
+            lambda: Api("127.0.0.1").try_get("/status/leader") is None and "RUNNING" not in windows.service_status(name)
+        )
         until(lambda: "STOP_PENDING" not in windows.service_status(name))
 
     def write_files(self, layout):

@@ -30,12 +30,14 @@ def services_of(system, other, address):
             "local_bind_address": address,
             "local_bind_port": port + UPSTREAM_OFFSET,
         }
-        services.append({
-            "name": f"{system}-{protocol}",
-            "port": port,
-            "check": CHECKS[protocol] | {"interval": "1s"},
-            "connect": {"sidecar_service": {"proxy": {"upstreams": [upstream]}}},
-        })
+        services.append(
+            {
+                "name": f"{system}-{protocol}",
+                "port": port,
+                "check": CHECKS[protocol] | {"interval": "1s"},
+                "connect": {"sidecar_service": {"proxy": {"upstreams": [upstream]}}},
+            }
+        )
     return services
 
 
@@ -68,7 +70,9 @@ class ServiceScenario(WindowsScenario):
         self.set_leaf_lifetime("30s")
         for protocol in PORTS:
             for system in ("linux", "windows"):
-                self.api.put("/config", {"Kind": "service-defaults", "Name": f"{system}-{protocol}", "Protocol": protocol})
+                self.api.put(
+                    "/config", {"Kind": "service-defaults", "Name": f"{system}-{protocol}", "Protocol": protocol}
+                )
 
     def set_leaf_lifetime(self, lifetime):
         ca = self.api.get("/connect/ca/configuration")
@@ -98,12 +102,16 @@ class ServiceScenario(WindowsScenario):
         self.expect("install waits for the cluster", result, 0, "the cluster has a leader")
         self.expect("install can be repeated", self.windows.weft(*command, "-o", "json"), 0, '"state": "ready"')
         self.now("a repeated install keeps the flags", self.local_api.get("/agent/self")["Meta"], "r7")
-        self.report.check("validate has no warning", self.windows.weft("validate", rf"{ROOT}\config")[1].count("WFT"), 0)
+        self.report.check(
+            "validate has no warning", self.windows.weft("validate", rf"{ROOT}\config")[1].count("WFT"), 0
+        )
         self.soon("the machine is a member", self.member_status, "alive")
         key = self.windows.run("reg", "query", r"HKLM\SYSTEM\CurrentControlSet\Services\weft")[1].split()
         self.report.check("the service starts automatically", key[key.index("Start") + 2], "0x2")
         self.now("the service logs to a file", self.windows.read(rf"{ROOT}\logs\weft.log"), "the agent is up")
-        self.report.check("the agent finds its data private", "by others" in self.windows.read(rf"{ROOT}\logs\weft.log"), False)
+        self.report.check(
+            "the agent finds its data private", "by others" in self.windows.read(rf"{ROOT}\logs\weft.log"), False
+        )
         # Wine stores an ACL as a mode, with permissions for others only if the ACL allows everyone.
         secrets = [ROOT, rf"{ROOT}\data", rf"{ROOT}\config\join-token", rf"{ROOT}\config\sealing.key"]
         secrets = [*map(self.windows.path, secrets), *self.windows.path(rf"{ROOT}\data\identity").glob("*key*")]
@@ -172,7 +180,7 @@ class ServiceScenario(WindowsScenario):
 
     def renew_certificates(self):
         first = self.certificates()
-        renewed = lambda: [old != new for old, new in zip(first, self.certificates(), strict=True)]  # noqa: E731
+        renewed = lambda: [old != new for old, new in zip(first, self.certificates(), strict=True)]
         self.report.soon("the certificates are renewed", renewed, [True] * 4)
         self.expect_calls("with new certificates")
         # Return to the default lifetimes, so that no certificate expires during the outage that follows.

@@ -15,12 +15,14 @@ impl ConfigBuilder<'_> {
                     self.check_windows_paths(path.trim_start_matches('.'), value);
                 }
             }
-            Value::String(path) if is_path_setting(key) && is_damaged(path) => self.problem(
-                ProblemCode::BadValue,
-                key,
-                format!("{key} {path:?} contains a control character, because a backslash starts an escape"),
-                Some(r"write each backslash as \\, or use slashes"),
-            ),
+            Value::String(path) if is_path_setting(key) && is_damaged(path) => {
+                let message = format!(
+                    "{key} {path:?} contains a control character, because a backslash starts an \
+                     escape"
+                );
+                let hint = r"write each backslash as \\, or use slashes";
+                self.problem(ProblemCode::BadValue, key, message, Some(hint));
+            }
             _ => {}
         }
     }

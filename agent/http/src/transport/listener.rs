@@ -106,14 +106,14 @@ fn set_tcp_options(listener: &SockRef<'_>) -> std::io::Result<()> {
     platform::set_keepalive(listener, probes)
 }
 
-// Only Unix lets a program read the keep-alive times back.
 #[cfg(test)]
-#[cfg(unix)]
 mod tests {
-    use super::*;
-
+    // Only Unix lets a program read the keep-alive times back.
+    #[cfg(unix)]
     #[tokio::test]
     async fn accepted_sockets_have_tcp_keepalive() {
+        use super::*;
+
         let listener = bind_tcp(([127, 0, 0, 1], 0).into()).unwrap();
         let listener = UnregisteredAcceptor::new(listener).unwrap();
         let _client = tokio::net::TcpStream::connect(listener.local_addr().unwrap())

@@ -193,7 +193,7 @@ impl ServiceDirectories {
 
 /// The command line and account of a Windows service.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ServiceSpec {
+pub struct WindowsServiceSpec {
     pub program: PathBuf,
     pub arguments: Vec<OsString>,
     pub account: String,

@@ -85,3 +85,14 @@ fn unavailable(what: &str) -> io::Error {
     let message = format!("{what} are not available on {PLATFORM_NAME}");
     io::Error::new(io::ErrorKind::Unsupported, message)
 }
+
+/// Quotes a path for a suggested PowerShell command.
+fn quoted(path: &std::path::Path) -> String {
+    let text = path.to_string_lossy();
+    let plain = text.strip_prefix(r"\\?\").unwrap_or(&text);
+    let quotes = ['\'', '\u{2018}', '\u{2019}', '\u{201a}', '\u{201b}'];
+    let doubled = plain
+        .chars()
+        .flat_map(|c| std::iter::repeat_n(c, 1 + usize::from(quotes.contains(&c))));
+    format!("'{}'", String::from_iter(doubled))
+}

@@ -61,7 +61,8 @@ pub mod service_control {
     use std::io;
 
     use crate::platform::{
-        PlatformFeature, ServiceDirectories, ServiceSpec, SystemServiceState, UnsupportedFeature,
+        PlatformFeature, ServiceDirectories, SystemServiceState, UnsupportedFeature,
+        WindowsServiceSpec,
     };
 
     macro_rules! unsupported {
@@ -75,7 +76,7 @@ pub mod service_control {
     unsupported! {
         fn state(&str) -> Option<SystemServiceState>;
         fn require_administrator() -> ();
-        fn install(&ServiceSpec) -> Vec<String>;
+        fn install(&WindowsServiceSpec) -> Vec<String>;
         fn uninstall() -> ();
         fn start() -> ();
         fn request_stop() -> ();

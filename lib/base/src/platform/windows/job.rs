@@ -93,7 +93,7 @@ impl JobObject {
 pub struct ProcessGroup {
     job: JobObject,
     leader: u32,
-    was_asked_to_stop: AtomicBool,
+    has_sent_stop: AtomicBool,
 }
 
 impl ProcessGroup {
@@ -111,7 +111,7 @@ impl ProcessGroup {
         let group = Self {
             job,
             leader,
-            was_asked_to_stop: AtomicBool::new(false),
+            has_sent_stop: AtomicBool::new(false),
         };
         Ok((child, group))
     }
@@ -120,7 +120,7 @@ impl ProcessGroup {
     /// stop signal terminates the group.
     pub fn signal(&self, signal: Signal) -> io::Result<()> {
         match signal {
-            Signal::INT | Signal::TERM if !self.was_asked_to_stop.swap(true, Ordering::Relaxed) => {
+            Signal::INT | Signal::TERM if !self.has_sent_stop.swap(true, Ordering::Relaxed) => {
                 // SAFETY: the function takes no pointers.
                 let sent = unsafe { GenerateConsoleCtrlEvent(CTRL_BREAK_EVENT, self.leader) };
                 // Sending fails if this process has no console.

@@ -16,10 +16,9 @@ use windows_sys::Win32::Storage::FileSystem::{
     FILE_SHARE_READ, FILE_SHARE_WRITE, FILE_WRITE_DATA,
 };
 
-use super::check;
 use super::files::wide_path;
 use super::security::{SecurityDescriptor, access_list, own_user};
-use crate::ShellCommand;
+use super::{check, quoted};
 
 /// The subset of [`OpenOptions`] that weft uses, extended with the ACL of a new file.
 #[derive(Clone, Debug, Default)]
@@ -188,12 +187,11 @@ pub fn restrict_data_directory(path: &Path) -> io::Result<Option<String>> {
 pub fn secret_exposure(path: &Path, _data_dir: Option<&Path>) -> io::Result<Option<String>> {
     let own_user = own_user()?;
     Ok(access_list(path)?.outsider(&own_user).map(|outsider| {
-        let text = path.to_string_lossy();
-        let plain_path = text.strip_prefix(r"\\?\").unwrap_or(&text);
-        let icacls = ShellCommand::new("icacls").arg(plain_path);
-        let stop_inheriting = icacls.clone().arg("/inheritance:d");
-        let remove = icacls.arg("/remove").arg(format_args!("*{outsider}"));
-        format!("can be used by others (account {outsider}); run {stop_inheriting}; {remove}")
+        let path = quoted(path);
+        format!(
+            "can be used by others (account {outsider}); run icacls {path} /inheritance:d; \
+             icacls {path} /remove '*{outsider}'"
+        )
     }))
 }
 

@@ -116,7 +116,8 @@ pub fn bind(socket: &Socket, address: SocketAddr) -> io::Result<()> {
         if error.kind() != io::ErrorKind::PermissionDenied {
             return error;
         }
-        let message = "the port is in use, or reserved (netsh interface ipv4 show excludedportrange protocol=tcp)";
+        let message = "the port is in use, or reserved (netsh interface ipv4 show \
+                       excludedportrange protocol=tcp)";
         io::Error::new(io::ErrorKind::AddrInUse, message)
     })
 }

@@ -4,7 +4,7 @@
 //! standard error is reported if it fails.
 
 use std::ffi::OsString;
-use std::io::{self, PipeReader, PipeWriter, Read as _};
+use std::io::{self, PipeReader, PipeWriter, Read as _, Write as _};
 use std::os::windows::io::AsRawHandle as _;
 use std::process::ExitCode;
 use std::sync::{OnceLock, mpsc};
@@ -21,7 +21,7 @@ use super::super::processes::parent_program_name;
 use super::super::signals::{Signal, raise};
 use super::service_control::prepare_directories;
 use super::{SERVICE_NAME, STOP_TIMEOUT, event_log, service_directories};
-use crate::durable_file;
+use crate::platform::private_file;
 
 /// The stack of a main thread on Linux. Windows provides only one or two megabytes.
 const MAIN_STACK_BYTES: usize = 8 << 20;
@@ -154,7 +154,10 @@ fn run_and_report_failure() -> u8 {
     } else {
         let report = format!("weft exited with code {code}.\n{written}");
         event_log::report_error(&report);
-        let _ = durable_file::write(&directories.failure_file, report.as_bytes());
+        let mut options = private_file();
+        options.write(true).create(true).truncate(true);
+        let file = options.open(&directories.failure_file);
+        let _ = file.and_then(|mut file| file.write_all(report.as_bytes()));
     }
     code
 }

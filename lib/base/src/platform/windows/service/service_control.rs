@@ -19,11 +19,10 @@ use windows_sys::Win32::System::Services::{
 
 use super::super::private_files::create_directory;
 use super::super::security::{SecurityDescriptor, access_list, own_user};
-use super::super::{check, has_code};
+use super::super::{check, has_code, quoted};
 use super::{SERVICE_NAME, STOP_TIMEOUT, event_log};
-use crate::ShellCommand;
 use crate::platform::access_list::{AccessGrant, FULL_ACCESS, READ_ACCESS, SERVICE_SID};
-use crate::platform::{ServiceDirectories, ServiceSpec, SystemServiceState, private_dir};
+use crate::platform::{ServiceDirectories, SystemServiceState, WindowsServiceSpec, private_dir};
 
 /// Delays before restarting the service after its first, second and further failures.
 const RESTART_DELAYS_SECONDS: [u64; 3] = [2, 10, 30];
@@ -54,7 +53,7 @@ pub fn require_administrator() -> io::Result<()> {
 }
 
 /// Registers weft's service, or updates its settings. Returns a warning for each setting that Windows rejected.
-pub fn install(spec: &ServiceSpec) -> io::Result<Vec<String>> {
+pub fn install(spec: &WindowsServiceSpec) -> io::Result<Vec<String>> {
     let info = ServiceInfo {
         name: SERVICE_NAME.into(),
         display_name: SERVICE_NAME.into(),
@@ -172,7 +171,7 @@ pub fn check_directories(directories: &ServiceDirectories) -> io::Result<()> {
             list => list.map_err(|error| with_path(path, &error))?,
         };
         if let Some(owner) = list.untrusted_owner(&own_user) {
-            let take_over = ShellCommand::new("takeown /A /R /F").arg(root.display());
+            let take_over = format!("takeown /A /R /F {}", quoted(root));
             let message = format!(
                 "{} belongs to the account {owner}, which could control the service; review its files, and run `{take_over}`",
                 path.display()
