@@ -80,6 +80,10 @@ pub(super) async fn send_and_receive(address: SocketAddr, text: &str) -> std::io
     stream.shutdown().await?;
     let mut received = String::new();
     stream.read_to_string(&mut received).await?;
+    // Wine reports a reset as the end of the stream, and sets this variable only for Windows programs.
+    if received.is_empty() && std::env::var_os("WINECONFIGDIR").is_some() {
+        return Err(std::io::ErrorKind::ConnectionReset.into());
+    }
     Ok(received)
 }
 

@@ -12,7 +12,7 @@ from ..harness import Api, Cluster, until
 from ..harness.lan import NetworkNamespace
 from .machine import WEFT, WindowsScenario
 
-SERVER = "10.78.0.2"
+SERVER = "10.78.0.3"
 CHECK = r"C:\Program Files\Orders\check.cmd"
 SAVED_SERVICE = {"Service": {"ID": "saved", "Service": "saved", "Port": 80}, "Source": "remote"}
 

@@ -12,12 +12,13 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, UdpSocket, UnixListener};
+use tokio::net::{TcpListener, UdpSocket};
+use weft_base::platform::async_unix::UnixListener;
 use weft_config::definition::{CheckKind, CheckStatus};
 
 use super::world::check;
 use crate::CheckConnector;
-use crate::check::{docker, grpc, h2ping, os_service, tcp, udp};
+use crate::check::{docker, grpc, h2ping, os_service, udp};
 
 const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -488,7 +489,7 @@ async fn check_link_local_targets() {
         let check_connector = CheckConnector::default();
         let (status, output) = match kind(json!({name: at})) {
             CheckKind::Http(check) => crate::check::http::run(&check, 64, &check_connector).await,
-            CheckKind::Tcp(check) => tcp::run(&check, &check_connector).await,
+            CheckKind::Tcp(check) => crate::check::tcp::run(&check, &check_connector).await,
             CheckKind::Udp(check) => udp::run(&check, TEST_TIMEOUT, &check_connector).await,
             CheckKind::Grpc(check) => grpc::run(&check, &check_connector).await,
             CheckKind::H2Ping(check) => h2ping::run(&check, &check_connector).await,
