@@ -64,6 +64,8 @@ pub(super) fn go_error_text(error: &std::io::Error) -> String {
     text.split(" (os error")
         .next()
         .unwrap_or_default()
+        // Windows ends its messages with a period.
+        .trim_end_matches('.')
         .to_lowercase()
 }
 
