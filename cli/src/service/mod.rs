@@ -40,10 +40,10 @@ enum WindowsServiceCommand {
     /// Validate the configuration, and ask the service to reload it, without an ACL token
     ///
     /// The agent logs the result. `weft reload` also prints the result, but needs a token with agent:write.
-    #[command(after_help = "Examples:\n  weft service reload")]
+    #[command(after_help = "Examples:\n  weft service reload\n  weft service reload -o json")]
     Reload(FormatArgs),
     /// Stop the service and remove it. Its configuration, data and logs remain
-    #[command(after_help = "Examples:\n  weft service uninstall")]
+    #[command(after_help = "Examples:\n  weft service uninstall\n  weft service uninstall -o json")]
     Uninstall(FormatArgs),
 }
 

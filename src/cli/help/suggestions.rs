@@ -1,6 +1,7 @@
 //! Suggests replacements for an unknown command, based on synonyms and spelling.
 
 use clap::Command;
+use weft_base::platform::PlatformFeature;
 use weft_base::{likely_edits, nearest_name};
 
 use super::summary_of;
@@ -142,7 +143,7 @@ impl<'a> CommandPath<'a> {
         let visible = self
             .command
             .get_subcommands()
-            .filter(|command| !command.is_hide_set());
+            .filter(|command| !command.is_hide_set() && is_available(command));
         visible.map(|command| Self {
             names: [&self.names[..], &[command.get_name()]].concat(),
             command,
@@ -193,6 +194,13 @@ impl<'a> CommandPath<'a> {
     fn text(&self) -> String {
         [&["weft"], &self.names[..]].concat().join(" ")
     }
+}
+
+/// Outside Windows, `weft service` can only be a misspelling of `weft services`.
+fn is_available(command: &Command) -> bool {
+    let manages_windows_service =
+        command.get_name() == "service" && command.find_subcommand("install").is_some();
+    !manages_windows_service || PlatformFeature::WindowsServices.is_supported()
 }
 
 fn singular(word: &str) -> String {

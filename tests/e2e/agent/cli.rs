@@ -9,6 +9,7 @@ use weft_harness::{World, output_text, weft};
 
 /// Prefixes of the examples that are not run here, each with the reason.
 const NOT_RUN: &[(&str, &str)] = &[
+    ("weft service ", "needs Windows; tests/python/windows"),
     ("weft setup", "needs root and systemd; tests/vm-cluster.sh"),
     (
         "weft snapshot save -verify -keep=14 s3://",
