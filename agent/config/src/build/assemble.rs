@@ -401,7 +401,7 @@ fn leave_settings(
 }
 
 fn log(values: &mut ConfigBuilder<'_>, raw: &mut RawConfig) -> LogConfig {
-    /// Limits of the default log file, which nobody has planned disk space for.
+    /// The default log file is rotated and pruned, so that it cannot fill the disk.
     const DEFAULT_FILE_BYTES: i64 = 10 << 20;
     const DEFAULT_FILES_KEPT: i64 = 10;
 
