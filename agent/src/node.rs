@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use weft_base::platform;
+use weft_base::platform::{self, FileLock};
 use weft_catalog::CLUSTER_VERSION_MAX;
 use weft_client::views::{VIEWS_DIRECTORY, migrate_stored_views};
 use weft_cluster::member_tags;
@@ -43,13 +43,7 @@ const PRIVATE_DIRECTORIES: [&str; 4] = ["raft", "serf", VIEWS_DIRECTORY, "proxy"
 const SAME_START_WITHIN: Duration = Duration::from_secs(5);
 
 /// Holds the data directory lock until dropped.
-pub struct DataDirLock(
-    #[expect(
-        dead_code,
-        reason = "held but never read: closing the file releases the lock"
-    )]
-    Option<File>,
-);
+pub struct DataDirLock(#[expect(dead_code, reason = "held but never read")] Option<FileLock>);
 
 /// Creates `data_dir` if necessary and locks it.
 ///
@@ -89,7 +83,7 @@ pub(crate) fn lock_data_dir(data_dir: Option<&Path>) -> anyhow::Result<DataDirLo
                 path.display()
             )
         })?;
-    if platform::try_lock(&file).is_err() {
+    let Ok(lock) = FileLock::try_acquire(&file) else {
         let mut holder = String::new();
         let _ = file.read_to_string(&mut holder);
         let holder = holder.trim();
@@ -102,7 +96,7 @@ pub(crate) fn lock_data_dir(data_dir: Option<&Path>) -> anyhow::Result<DataDirLo
                 format!(" (pid {holder})")
             },
         );
-    }
+    };
     let last_start = dir.join("last-start");
     if std::fs::read_to_string(&last_start).ok() != Some(start_stamp(&file)) {
         // Another version has run since the last start. Reset the upgrade time, so that an upgrade after a rollback
@@ -121,7 +115,7 @@ pub(crate) fn lock_data_dir(data_dir: Option<&Path>) -> anyhow::Result<DataDirLo
         .and_then(|()| file.rewind())
         .and_then(|()| writeln!(file, "{}", std::process::id()));
     let _ = weft_base::durable_file::write_unsynced(&last_start, start_stamp(&file).as_bytes());
-    Ok(DataDirLock(Some(file)))
+    Ok(DataDirLock(Some(lock)))
 }
 
 /// Returns `true` if a version older than 0.2 was the last to use the data directory. Such versions write the lock file

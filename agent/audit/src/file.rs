@@ -4,12 +4,12 @@
 //! many. This module does not encode lines, and reads only the last line of an existing file.
 
 use std::ffi::OsStr;
-use std::fs::{self, File, Metadata};
+use std::fs::{self, File, Metadata, TryLockError};
 use std::io::{self, ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
-use weft_base::platform::{self, FileIdentity};
+use weft_base::platform::{self, FileIdentity, FileLock};
 use weft_config::runtime::AuditSinkConfig;
 use weft_proto::ids::UnixMillis;
 
@@ -57,6 +57,8 @@ pub(crate) struct RotatingAuditFile {
 /// The file currently being written.
 struct CurrentAuditFile {
     file: File,
+    /// `None` if the file system does not support locks.
+    _lock: Option<FileLock>,
     /// Device and inode numbers, used to detect that the file has been renamed.
     identity: FileIdentity,
     length: u64,
@@ -276,10 +278,8 @@ impl CurrentAuditFile {
             return Err(io::Error::new(ErrorKind::InvalidInput, message));
         }
         // Fail only if another process holds the lock, so that file systems without lock support still work.
-        if matches!(
-            platform::try_lock(&file),
-            Err(std::fs::TryLockError::WouldBlock)
-        ) {
+        let lock = FileLock::try_acquire(&file);
+        if matches!(lock, Err(TryLockError::WouldBlock)) {
             let message = "another agent writes to it; set a different path for one of the agents";
             return Err(io::Error::new(ErrorKind::ResourceBusy, message));
         }
@@ -292,6 +292,7 @@ impl CurrentAuditFile {
         Ok(Self {
             identity: FileIdentity::of(&file)?,
             file,
+            _lock: lock.ok(),
             length,
             started: started.unwrap_or(now),
         })

@@ -199,6 +199,17 @@ fn second_agent_cannot_open_same_log_file() {
 }
 
 #[test]
+fn log_can_be_reopened_while_inherited_descriptor_is_open() {
+    let logs = AuditFolder::new();
+    let open = || RotatingAuditFile::open(&logs.path(), &logs.sink, UnixMillis(0));
+    let (first, _) = open().unwrap();
+    // A child process has such a descriptor between its `fork` and its `exec`.
+    let _inherited = first.current.file.try_clone().unwrap();
+    drop(first);
+    open().unwrap();
+}
+
+#[test]
 fn named_pipe_is_rejected_as_log_file() {
     let logs = AuditFolder::new();
     fs::create_dir(logs.folder.path().join("logs")).unwrap();

@@ -34,7 +34,7 @@ use crate::output;
 use plan::{SwitchPlan, consul_processes};
 use readiness::ExpectedNode;
 use stop::{leave, stop};
-use weft_base::platform::{self, PlatformFeature};
+use weft_base::platform::{self, FileLock, PlatformFeature};
 
 /// Default value of `-dir`.
 const DEFAULT_DIRECTORY: &str = "/var/lib/weft-host";
@@ -170,7 +170,7 @@ pub(super) fn run(args: &MigrateHostArgs) -> CliResult {
     })
 }
 
-fn lock(directory: &Path) -> Result<File, CliFailure> {
+fn lock(directory: &Path) -> Result<FileLock, CliFailure> {
     let opened = platform::dir_with_mode(0o755)
         .recursive(true)
         .create(directory)
@@ -180,8 +180,7 @@ fn lock(directory: &Path) -> Result<File, CliFailure> {
             .context(&directory.display().to_string())
             .hint("run the command as root, or choose another -dir")
     })?;
-    let locked = file.try_lock();
-    locked.map(|()| file).map_err(|_| {
+    FileLock::try_acquire(&file).map_err(|_| {
         CliFailure::new(
             CliExit::Conflict,
             "another `weft migrate host` runs on this machine",

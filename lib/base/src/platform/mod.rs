@@ -19,6 +19,7 @@ mod access_list;
 #[cfg(any(not(target_os = "linux"), feature = "portable", test))]
 mod default_route;
 mod features;
+mod file_lock;
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 mod linux;
 mod listeners;
@@ -47,6 +48,7 @@ mod windows;
 compile_error!("weft supports only Linux, macOS and Windows: see docs/src/reference/platforms.md");
 
 pub use features::{PlatformFeature, UnsupportedFeature};
+pub use file_lock::FileLock;
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 pub use linux::*;
 pub use listeners::{listen_tcp, listen_udp};

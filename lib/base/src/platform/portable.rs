@@ -18,7 +18,9 @@ use rustix::fs::OFlags;
 use rustix::time::{ClockId, clock_gettime};
 pub use sockets::*;
 
-use super::{PlatformFeature, ProcessorInfo, create_and_unlink, effective_user, private_file};
+use super::{
+    FileLock, PlatformFeature, ProcessorInfo, create_and_unlink, effective_user, private_file,
+};
 
 pub const UNSUPPORTED_FEATURES: &[PlatformFeature] = PlatformFeature::MISSING_ON_MACOS;
 #[cfg(not(target_os = "macos"))]
@@ -56,7 +58,7 @@ pub fn path_of_open_file(file: &File) -> PathBuf {
 /// A named lock shared by the current user's processes, which is released when its process exits.
 #[derive(Debug)]
 pub struct NameLock {
-    _file: File,
+    _lock: FileLock,
 }
 
 impl NameLock {
@@ -69,8 +71,8 @@ impl NameLock {
             .truncate(false)
             .custom_flags((OFlags::NOFOLLOW | OFlags::NONBLOCK).bits().cast_signed())
             .open(path)?;
-        match file.try_lock() {
-            Ok(()) => Ok(Some(Self { _file: file })),
+        match FileLock::try_acquire(&file) {
+            Ok(lock) => Ok(Some(Self { _lock: lock })),
             Err(TryLockError::WouldBlock) => Ok(None),
             Err(TryLockError::Error(error)) => Err(error),
         }

@@ -11,7 +11,7 @@ use std::io::{self, IoSlice, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use weft_base::platform;
+use weft_base::platform::{self, FileLock};
 
 use super::error::LogError;
 
@@ -185,19 +185,7 @@ impl DiskFile for RealFile {
     }
 }
 
-struct FileLock {
-    file: File,
-}
-
 impl DiskLock for FileLock {}
-
-impl Drop for FileLock {
-    /// Closing the file is not enough, because a child process shares the lock between its `fork` and its `exec`.
-    fn drop(&mut self) {
-        // If this call fails, the lock is still released when the last descriptor is closed.
-        self.file.unlock().ok();
-    }
-}
 
 /// Locks the `LOCK` file of `dir` and writes this process's id into it.
 pub(super) fn lock_dir(dir: &Path) -> io::Result<Box<dyn DiskLock>> {
@@ -208,8 +196,8 @@ pub(super) fn lock_dir(dir: &Path) -> io::Result<Box<dyn DiskLock>> {
         .create(true)
         .truncate(false)
         .open(&path)?;
-    match platform::try_lock(&file) {
-        Ok(()) => {}
+    let lock = match FileLock::try_acquire(&file) {
+        Ok(lock) => lock,
         Err(TryLockError::WouldBlock) => {
             let mut text = String::new();
             let _ = file.read_to_string(&mut text);
@@ -221,10 +209,10 @@ pub(super) fn lock_dir(dir: &Path) -> io::Result<Box<dyn DiskLock>> {
             .into());
         }
         Err(TryLockError::Error(error)) => return Err(error),
-    }
+    };
     file.set_len(0)?;
     writeln!(file, "{}", std::process::id())?;
-    Ok(Box::new(FileLock { file }))
+    Ok(Box::new(lock))
 }
 
 #[cfg(test)]
@@ -232,12 +220,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lock_is_released_although_its_descriptor_has_a_copy() {
+    fn directory_is_locked_until_lock_is_dropped() {
         let dir = tempfile::tempdir().unwrap();
-        let file = File::create(dir.path().join("LOCK")).unwrap();
-        file.try_lock().unwrap();
-        let _inherited = file.try_clone().unwrap();
-        let lock = FileLock { file };
+        let lock = lock_dir(dir.path()).unwrap();
         assert!(lock_dir(dir.path()).is_err());
         drop(lock);
         assert!(lock_dir(dir.path()).is_ok());

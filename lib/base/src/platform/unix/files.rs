@@ -122,9 +122,12 @@ pub fn sync_directory(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
 
-/// Takes an exclusive lock that is released when `file` is closed. Other processes can still read the file.
-pub fn try_lock(file: &File) -> Result<(), TryLockError> {
+pub(in crate::platform) fn try_lock(file: &File) -> Result<(), TryLockError> {
     file.try_lock()
+}
+
+pub(in crate::platform) fn unlock(file: &File) -> io::Result<()> {
+    file.unlock()
 }
 
 /// Changes a file's owner without following symbolic links. Passing `None` leaves the user or group unchanged.

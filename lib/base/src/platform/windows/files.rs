@@ -16,12 +16,12 @@ use windows_sys::Win32::Foundation::{
 use windows_sys::Win32::Storage::FileSystem::{
     BY_HANDLE_FILE_INFORMATION, FILE_FLAG_BACKUP_SEMANTICS, FILE_READ_ATTRIBUTES,
     GetDiskFreeSpaceExW, GetFileInformationByHandle, GetFinalPathNameByHandleW,
-    LOCKFILE_EXCLUSIVE_LOCK, LOCKFILE_FAIL_IMMEDIATELY, LockFileEx,
+    LOCKFILE_EXCLUSIVE_LOCK, LOCKFILE_FAIL_IMMEDIATELY, LockFileEx, UnlockFileEx,
 };
 use windows_sys::Win32::System::IO::OVERLAPPED;
 
 use super::{FileOptions, check, has_code, private_file, unavailable, wide};
-use crate::platform::{FileIdentity, FileSystemSpace};
+use crate::platform::{FileIdentity, FileLock, FileSystemSpace};
 
 /// Only NTFS can replace an open file.
 pub const CAN_REPLACE_OPEN_FILE: bool = false;
@@ -200,11 +200,16 @@ pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
     fs::rename(from, to)
 }
 
-/// Locks one byte far beyond the end of the file. Windows enforces locks, so a lock on the contents would block readers
-/// such as a log shipper.
-pub fn try_lock(file: &File) -> Result<(), TryLockError> {
+/// Returns the position of the locked byte, which is far beyond the end of the file. Windows enforces locks, so a lock
+/// on the contents would block readers such as a log shipper.
+fn lock_position() -> OVERLAPPED {
     let mut position = OVERLAPPED::default();
     position.Anonymous.Anonymous.OffsetHigh = 1 << 30;
+    position
+}
+
+pub(in crate::platform) fn try_lock(file: &File) -> Result<(), TryLockError> {
+    let mut position = lock_position();
     let flags = LOCKFILE_EXCLUSIVE_LOCK | LOCKFILE_FAIL_IMMEDIATELY;
     // SAFETY: the handle is open and synchronous, so `position` is not used after the call.
     let locked = unsafe { LockFileEx(file.as_raw_handle(), flags, 0, 1, 0, &raw mut position) };
@@ -217,17 +222,23 @@ pub fn try_lock(file: &File) -> Result<(), TryLockError> {
     })
 }
 
+pub(in crate::platform) fn unlock(file: &File) -> io::Result<()> {
+    let mut position = lock_position();
+    // SAFETY: the handle is open and synchronous, so `position` is not used after the call.
+    check(unsafe { UnlockFileEx(file.as_raw_handle(), 0, 1, 0, &raw mut position) })
+}
+
 #[derive(Debug)]
 pub struct NameLock {
-    _file: File,
+    _lock: FileLock,
 }
 
 impl NameLock {
     pub fn try_acquire(name: &str) -> io::Result<Option<Self>> {
         let path = std::env::temp_dir().join(format!(".{name}.lock"));
         let file = private_file().write(true).create(true).open(path)?;
-        match try_lock(&file) {
-            Ok(()) => Ok(Some(Self { _file: file })),
+        match FileLock::try_acquire(&file) {
+            Ok(lock) => Ok(Some(Self { _lock: lock })),
             Err(TryLockError::WouldBlock) => Ok(None),
             Err(TryLockError::Error(error)) => Err(error),
         }

@@ -13,6 +13,7 @@ use windows_sys::Win32::Storage::FileSystem::FILE_SHARE_READ;
 use super::security::SecurityDescriptor;
 use super::*;
 use crate::durable_file;
+use crate::platform::FileLock;
 use crate::platform::{FileIdentity, link_flags, listen_udp};
 
 const ANY_PORT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
@@ -97,9 +98,9 @@ fn locked_file_can_be_read_but_not_locked_again() {
             .open(&path)
     };
     let mut holder = open().unwrap();
-    try_lock(&holder).unwrap();
+    let _lock = FileLock::try_acquire(&holder).unwrap();
     holder.write_all(b"7").unwrap();
-    let again = try_lock(&open().unwrap());
+    let again = FileLock::try_acquire(&open().unwrap());
     assert!(matches!(again, Err(std::fs::TryLockError::WouldBlock)));
     assert_eq!(std::fs::read(&path).unwrap(), b"7");
 }
