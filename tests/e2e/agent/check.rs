@@ -20,6 +20,10 @@ fn of<'a>(found: &'a [(String, String)], status: &str) -> Vec<&'a str> {
     of.map(|(_, id)| id.as_str()).collect()
 }
 
+/// Checks that warn if the machine that runs the tests is short of a resource, which a test cannot control. The unit
+/// tests of `weft-diagnostics` cover their thresholds.
+const HOST_RESOURCE_CHECKS: [&str; 3] = ["agent.memory", "agent.disk", "agent.inodes"];
+
 /// Checks that are skipped on a client agent in a single-host cluster without ACLs or encryption.
 const SKIPPED_ON_CLIENTS: [&str; 31] = [
     "agent.loopback_services",
@@ -79,9 +83,12 @@ fn check_command_reports_only_actual_problems() {
     // Expect warnings because no agent has a sealing key. Ignore `calls.*` warnings, because the first calls failed
     // before `db` was discovered.
     let mut warnings = of(&found, "warning");
-    warnings.retain(|id| !id.starts_with("calls."));
+    warnings.retain(|id| !id.starts_with("calls.") && !HOST_RESOURCE_CHECKS.contains(id));
     assert_eq!(warnings, ["agent.secrets", "others.warnings"]);
-    assert_eq!(of(&found, "skipped"), SKIPPED_ON_CLIENTS);
+    let mut skipped = of(&found, "skipped");
+    // Some file systems, such as Btrfs, do not count inodes.
+    skipped.retain(|id| *id != "agent.inodes");
+    assert_eq!(skipped, SKIPPED_ON_CLIENTS);
     let (code, found) = checked(&w, 1, &["-wait=30s"]);
     assert_eq!(code, Some(0), "{found:?}");
     let skipped = of(&found, "skipped");
@@ -94,7 +101,9 @@ fn check_command_reports_only_actual_problems() {
         brief.starts_with("WARN  keys and tokens in data_dir"),
         "{brief}"
     );
-    assert!(brief.contains(" checks, 1 warning."), "{brief}");
+    let host_warnings = HOST_RESOURCE_CHECKS.iter().filter(|id| brief.contains(*id));
+    let summary = format!(" checks, {} warning", 1 + host_warnings.count());
+    assert!(brief.contains(&summary), "{brief}");
     let all = output_text(&w.cli(11, &["check", "-only=agent", "-v"]));
     assert!(!brief.contains("  ok  ") && all.contains("  ok  the agent responds: client c11"));
 
