@@ -157,7 +157,7 @@ class Certificates:
 @contextlib.contextmanager
 def own_site(weft):
     """Re-executes this program in new Linux namespaces, and yields a site that runs in them."""
-    in_own_network()
+    in_own_network(own_root_disk=True)
     # Use a private /dev/shm: libfaketime names its shared memory after process ids, which repeat across the PID
     # namespaces of concurrent sites.
     subprocess.run(["mount", "-t", "tmpfs", "tmpfs", "/dev/shm"], check=True)
