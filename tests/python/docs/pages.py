@@ -177,7 +177,7 @@ def main():
             sys.exit(f"error: no page has {word!r} in its path")
     pages = [p for p, name in names.items() if not words or any(w in name for w in words)]
     pages = [page for page in pages if words or NEEDS_ROOT not in page.read_text()]
-    # Pages that need root start container runtimes, which keep the root file system of the machine.
+    # Pages that need root keep the root file system of the machine, because they may start a container runtime.
     as_root, as_user = unshare(keep_root=True), unshare(own_root_disk=True)
     wraps = {page: as_root if NEEDS_ROOT in page.read_text() else as_user for page in pages}
     failed = 0

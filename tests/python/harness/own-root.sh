@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Runs a command with a tmpfs as its root file system, in which all of the machine's files have their usual paths.
 #   unshare --mount --pid --fork own-root.sh COMMAND [ARGUMENT...]
-# An agent warns if the root file system is almost full, so a test that expects no findings needs its own.
+# An agent warns if the root file system is almost full, so a test that expects no findings cannot use the disk of
+# the machine as its root.
 set -euo pipefail
 shopt -s dotglob
 
